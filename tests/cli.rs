@@ -3,7 +3,7 @@
 //! an intended change, run `TRYCMD=overwrite cargo test --test cli` and read the diff.
 
 use kept::kept_cluster;
-use ktcw_engine::records::lab::{LabDefinition as _, LabRecords, Open, Phase};
+use ktcw_engine::records::lab::{LabRecords, Open, Phase};
 use ktcw_engine::records::snapshot::{Compatibility, Name, SnapshotRecord, State};
 use ktcw_image::{FileRecord, Image, Inputs, Versions};
 use ktcw_lab::catalogue;
@@ -336,12 +336,32 @@ fn with_a_lab_that_is_open() {
     let lab = catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
     let phase = Phase::Open;
     let begun = jiff::Timestamp::now();
-    let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
+    let open = Open::new(lab, phase, 1, begun);
     let records = LabRecords { open: Some(open), ..LabRecords::default() };
     dir.save_labs(&lock, &records).expect("saved");
     drop(lock);
     cases_with_cluster("tests/cli/lab-open/*.trycmd", parent.path()).run();
     assert_eq!(dir.load_labs().expect("readable"), Some(records));
+}
+
+/// Nothing that a command prints or the directory has names a blind incident, until the learner gives up.
+#[test]
+fn with_a_blind_incident() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let dir = kept_cluster(parent.path());
+    let lock = dir.lock("lab start").expect("the lock is free");
+    let lab = catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
+    let mut open = Open::new(lab, Phase::Open, 1, jiff::Timestamp::UNIX_EPOCH);
+    open.incident = Some(4);
+    open.hit = vec![NodeName::controller(0)];
+    open.baseline.snapshot = Some("lab-session".to_owned());
+    dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
+    drop(lock);
+    cases_with_cluster("tests/cli/lab-blind/hidden.trycmd", parent.path()).run();
+    let stored = || std::fs::read_to_string(dir.path().join("labs.json")).expect("readable");
+    assert!(!stored().contains("disk"), "{}", stored());
+    cases_with_cluster("tests/cli/lab-blind/given-up.trycmd", parent.path()).run();
+    assert!(stored().contains("full-disk") && stored().contains("\"saw_solution\": true"), "{}", stored());
 }
 
 /// The start of a custom lab was interrupted: it restarts without its file, and hints name only the command that finishes it.
@@ -355,7 +375,7 @@ fn with_a_custom_lab_whose_start_was_interrupted() {
     let lab = Lab { name: "mine".to_owned(), ..lab };
     let phase = Phase::Breaking;
     let begun = jiff::Timestamp::now();
-    let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
+    let open = Open::new(lab, phase, 1, begun);
     dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     drop(lock);
     cases_with_cluster("tests/cli/lab-cut-off/*.trycmd", parent.path()).run();
@@ -370,10 +390,10 @@ fn with_a_lab_whose_reset_was_interrupted() {
     let lock = dir.lock("lab reset").expect("the lock is free");
     let labs = catalogue::labs(None).expect("labs");
     let lab = labs.into_iter().find(|lab| lab.name == "nospace").expect("it exists");
-    let snapshot = lab.snapshot();
+    let snapshot = "lab-nospace";
     let phase = Phase::Rewinding;
     let begun = jiff::Timestamp::now();
-    let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
+    let open = Open::new(lab, phase, 1, begun);
     dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     drop(lock);
     append_to_journal(&dir, "snapshot", |journal| {

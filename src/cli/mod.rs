@@ -94,6 +94,12 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
     let result = runtime.block_on(dispatch(cli));
     // Reads from a terminal cannot be cancelled, so do not wait for their threads.
     runtime.shutdown_background();
+    // The customers of an open lab come back with the VMs. `lab status` shows it if they do not.
+    if matches!(cli.verb, Verb::Up(_) | Verb::Start(_) | Verb::Resume(_))
+        && let Ok(env) = cli.global.env()
+    {
+        let _ = ktcw_lab::ensure_attended(&env);
+    }
     // Do this after an error too, because the command may have changed something before it failed.
     if may_change_state(&cli.verb)
         && let Ok(env) = cli.global.env()
@@ -119,7 +125,7 @@ fn may_change_state(verb: &Verb) -> bool {
                 | DrillCommand::Shrink(_)
         ),
         Verb::Fault(command) => !matches!(command, FaultCommand::List),
-        Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),
+        Verb::Lab(args) => !matches!(args.command, LabCommand::List(_) | LabCommand::Status(_) | LabCommand::Attend),
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
         Verb::Setup(_) | Verb::Etcd(_) | Verb::Trace(_) => false,

@@ -30,11 +30,12 @@ pub(crate) fn frame(state: &State, width: u16, height: u16) -> Buffer {
     let area = Rect::new(0, 0, width, height);
     let mut buffer = Buffer::empty(area);
     let rows = u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(1);
-    let [title, table, held, faults, events] = Layout::vertical([
+    let [title, table, held, faults, shop, events] = Layout::vertical([
         Constraint::Length(heading_height(state)),
         Constraint::Max(rows),
         Constraint::Length(3),
         Constraint::Length(u16::from(!state.open.is_empty())),
+        Constraint::Length(u16::from(state.shop.is_some())),
         Constraint::Min(0),
     ])
     .areas(area);
@@ -45,6 +46,7 @@ pub(crate) fn frame(state: &State, width: u16, height: u16) -> Buffer {
     Paragraph::new(summary.unwrap_or_default()).render(more, &mut buffer);
     holders(state).render(held, &mut buffer);
     Paragraph::new(Line::styled(format!("active faults: {}", state.open.join(", ")), bad())).render(faults, &mut buffer);
+    Paragraph::new(state.shop.clone().unwrap_or_default()).render(shop, &mut buffer);
     recent_events(state, usize::from(events.height)).render(events, &mut buffer);
     buffer
 }

@@ -157,7 +157,7 @@ fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSp
     dir.save_snapshot(&lock, "one", &record).expect("saved");
     let lab = catalogue::labs(None).expect("built in").into_iter().next().expect("one");
     let hit = vec![NodeName::controller(0)];
-    let open = Open { lab, phase: Phase::Open, seed: 7, hit, begun: now, hints: 1, looks: 2, best: 3, solved: None };
+    let open = Open { hit, hints: 1, looks: 2, best: 3, ..Open::new(lab, Phase::Open, 7, now) };
     dir.save_labs(&lock, &LabRecords { open: Some(open), done: BTreeMap::new() }).expect("saved");
     for (target, name, file) in [
         ("spec", "small", "cluster.json"),

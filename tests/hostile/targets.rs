@@ -152,7 +152,7 @@ fn book(bytes: &[u8]) {
     let Ok(mut book) = ktcw_state::parse_progress::<LabRecords<ktcw_lab::format::Lab>>(&String::from_utf8_lossy(bytes)) else {
         return;
     };
-    let _ = book.may_start("nospace");
+    let _ = book.may_start(Some("nospace"));
     let _ = book.may_reset(ResetFacts { has_snapshot: true, keep: false, mixed: false });
     let _ = book.may_reset(ResetFacts { has_snapshot: false, keep: true, mixed: true });
     if let Ok(open) = book.running_mut() {

@@ -95,7 +95,7 @@ pub fn with_open_lab(place: &Path) -> (ClusterDir, Lock) {
     let lab = lab("lost-quorum");
     let phase = Phase::Open;
     let begun = Timestamp::now();
-    let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
+    let open = Open::new(lab, phase, 1, begun);
     dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     (dir, lock)
 }

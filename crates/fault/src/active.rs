@@ -67,7 +67,7 @@ fn option_value(text: &str) -> Value {
 }
 
 /// Whether the fault is a sequence of steps on etcd, whose proof needs the samples of a drill.
-fn is_etcd_procedure(fault: &Fault) -> bool {
+pub fn is_etcd_procedure(fault: &Fault) -> bool {
     matches!(
         fault,
         Fault::MoveLeader {}

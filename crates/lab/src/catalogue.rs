@@ -7,10 +7,10 @@ use ktcw_fault::model::fault::{Fault, describe_toml_error};
 use ktcw_model::sanitize::first_problems;
 use ktcw_model::toml_file::{self, TomlError};
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The built-in labs, in the order of `lab list`.
-const BUILT_IN: [(&str, &str); 13] = [
+const BUILT_IN: [(&str, &str); 15] = [
     ("lost-quorum.toml", include_str!("../../../labs/lost-quorum.toml")),
     ("scheduler-kubeconfig.toml", include_str!("../../../labs/scheduler-kubeconfig.toml")),
     ("kube-proxy-rules.toml", include_str!("../../../labs/kube-proxy-rules.toml")),
@@ -21,6 +21,8 @@ const BUILT_IN: [(&str, &str); 13] = [
     ("partitioned-leader.toml", include_str!("../../../labs/partitioned-leader.toml")),
     ("expired-certificate.toml", include_str!("../../../labs/expired-certificate.toml")),
     ("kubelet-certificate.toml", include_str!("../../../labs/kubelet-certificate.toml")),
+    ("unit-not-enabled.toml", include_str!("../../../labs/unit-not-enabled.toml")),
+    ("replicas-on-one-worker.toml", include_str!("../../../labs/replicas-on-one-worker.toml")),
     ("wrong-peer-url.toml", include_str!("../../../labs/wrong-peer-url.toml")),
     ("corrupt-member.toml", include_str!("../../../labs/corrupt-member.toml")),
     ("restore-from-backup.toml", include_str!("../../../labs/restore-from-backup.toml")),
@@ -48,16 +50,25 @@ pub enum LabFileError {
     Invalid(Vec<String>),
 }
 
+/// A lab, and where it comes from.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Entry {
+    /// The lab with all its variants.
+    pub lab: Lab,
+    /// The absolute path of its file. A built-in lab has none.
+    pub file: Option<PathBuf>,
+}
+
 /// The labs that have been read so far, and the problems of the other files.
 #[derive(Default)]
 struct Loader {
     /// Each lab with the name of its file.
-    labs: Vec<(String, Lab)>,
+    labs: Vec<(String, Entry)>,
     problems: Vec<String>,
 }
 
 impl Loader {
-    fn add(&mut self, file: &str, parsed: Result<Lab, LabFileError>) {
+    fn add(&mut self, file: &str, parsed: Result<Entry, LabFileError>) {
         match parsed {
             Ok(lab) => self.labs.push((file.to_owned(), lab)),
             Err(error) => self.problems.extend(error.to_string().lines().map(|line| format!("{file}: {line}"))),
@@ -79,9 +90,9 @@ impl Loader {
     }
 
     /// Returns the labs, unless a file had a problem or two labs have the same name.
-    fn finish(mut self) -> Result<Vec<Lab>, BadLabs> {
+    fn finish(mut self) -> Result<Vec<Entry>, BadLabs> {
         let mut names = BTreeSet::new();
-        for (file, lab) in &self.labs {
+        for (file, Entry { lab, .. }) in &self.labs {
             if !names.insert(&lab.name) {
                 self.problems.push(format!("{file}: name: there is another lab {}", lab.name));
             }
@@ -98,10 +109,10 @@ impl Loader {
 /// # Errors
 /// [`BadLabs`] lists unreadable or invalid files and duplicate names. It also reports a directory that cannot be read or has no
 /// lab file.
-pub fn labs(directory: Option<&Path>) -> Result<Vec<Lab>, BadLabs> {
+pub fn entries(directory: Option<&Path>) -> Result<Vec<Entry>, BadLabs> {
     let mut loader = Loader::default();
     for (file, text) in BUILT_IN {
-        loader.add(file, parse(text));
+        loader.add(file, parse(text).map(|lab| Entry { lab, file: None }));
     }
     if let Some(directory) = directory {
         loader.add_directory(directory);
@@ -109,8 +120,23 @@ pub fn labs(directory: Option<&Path>) -> Result<Vec<Lab>, BadLabs> {
     loader.finish()
 }
 
+/// The labs of [`entries`], without their files.
+pub fn labs(directory: Option<&Path>) -> Result<Vec<Lab>, BadLabs> {
+    Ok(entries(directory)?.into_iter().map(|entry| entry.lab).collect())
+}
+
+/// The lab in one file.
+///
+/// # Errors
+/// [`BadLabs`] says why the file cannot be read, or lists its mistakes.
+pub fn entry_of(file: &Path) -> Result<Entry, BadLabs> {
+    let mut loader = Loader::default();
+    loader.add(&file.display().to_string(), read(file));
+    Ok(loader.finish()?.swap_remove(0))
+}
+
 /// The TOML files in a directory, sorted by name.
-fn files(directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
+fn files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
@@ -122,8 +148,9 @@ fn files(directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
     Ok(files)
 }
 
-fn read(path: &Path) -> Result<Lab, LabFileError> {
-    parse(&ktcw_model::input_file::read_text(path, FILE_LIMIT)?)
+fn read(path: &Path) -> Result<Entry, LabFileError> {
+    let lab = parse(&ktcw_model::input_file::read_text(path, FILE_LIMIT)?)?;
+    Ok(Entry { lab, file: Some(std::path::absolute(path)?) })
 }
 
 /// Parses and validates the text of a lab file.

@@ -5,7 +5,9 @@ use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use strum::{Display, EnumString, VariantNames};
 
 /// One lab.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -16,10 +18,13 @@ pub struct Lab {
     pub name: String,
     /// A short headline for the user. Must not be empty.
     pub title: String,
-    /// Introduction for the user: the symptoms, not the cause.
+    /// What a user or an alert would say, and never the cause. A blind incident shows nothing else.
     pub story: String,
     /// How difficult the lab is. It does not affect the score.
     pub level: Level,
+    /// What the lab is about, for `--topic`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<Topic>,
     /// Estimated time in minutes for a first attempt, 1 to 240.
     pub minutes: u16,
     /// The smallest cluster on which the lab can start. Default: one etcd member and no workers.
@@ -29,20 +34,188 @@ pub struct Lab {
     pub hit: FaultTarget,
     /// Shown one by one, from vague to specific.
     pub hints: Vec<String>,
-    /// Faults, injected in this order.
-    #[serde(rename = "fault")]
+    /// Whether the shop runs and takes orders during the lab. Default: it does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shop: Option<ShopUse>,
+    /// The variants of the fault, of which the seed picks one. Each name has a sentence, which replaces `{variant}` in the hints, the
+    /// solution and the debrief.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub variants: BTreeMap<String, String>,
+    /// The cheats of `lab test` that are a true repair of this lab.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub solved_by: Vec<Cheat>,
+    /// What the learner reads afterwards. Without it, the debrief has the faults' descriptions and the hints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub debrief: Option<Debrief>,
+    /// Faults, injected in this order. A lab with a trial needs none.
+    #[serde(default, rename = "fault")]
     pub faults: Vec<LabFault>,
-    /// At least one check. The lab is solved when all of them pass everywhere they run.
-    #[serde(rename = "check")]
+    /// They all run at once, and must pass everywhere they run. A lab with a trial needs none.
+    #[serde(default, rename = "check")]
     pub checks: Vec<LabCheck>,
+    /// Faults that the repair must survive. They run in this order, once all checks pass.
+    #[serde(default, rename = "trial", skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<Trial>,
     /// Steps that repair the cluster, in order. At least one of them must have a command.
     #[serde(rename = "solution")]
     pub solution: Vec<Solved>,
+    /// Scripts with which `lab reset --keep` removes what a solved lab has left, in order.
+    #[serde(default, rename = "cleanup", skip_serializing_if = "Vec::is_empty")]
+    pub cleanups: Vec<Cleanup>,
+}
+
+impl Lab {
+    /// The name of each variant. A lab without variants has one without a name.
+    pub fn variant_names(&self) -> Vec<Option<String>> {
+        if self.variants.is_empty() { vec![None] } else { self.variants.keys().cloned().map(Some).collect() }
+    }
+
+    /// The lab without the parts of its other variants.
+    pub fn in_variant(&self, variant: Option<&str>) -> Lab {
+        let mut lab = self.clone();
+        let belongs = |only_in: &Option<String>| only_in.is_none() || only_in.as_deref() == variant;
+        lab.variants.retain(|name, _| Some(name.as_str()) == variant);
+        lab.faults.retain(|fault| belongs(&fault.variant));
+        lab.checks.retain(|check| belongs(&check.variant));
+        lab.solution.retain(|step| belongs(&step.variant));
+        let sentence = lab.variants.values().next().cloned().unwrap_or_default();
+        let of_debrief = lab.debrief.iter_mut().flat_map(|debrief| debrief.diagnosis.iter_mut().chain([&mut debrief.cause]));
+        for text in lab.hints.iter_mut().chain(lab.solution.iter_mut().map(|step| &mut step.why)).chain(of_debrief) {
+            *text = text.replace("{variant}", &sentence);
+        }
+        lab
+    }
+
+    /// Whether no repair can bring back the orders from before the alert.
+    pub(crate) fn loses_orders(&self) -> bool {
+        self.faults.iter().any(|fault| fault.loses_orders)
+    }
+}
+
+/// The part of a cluster that a lab is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display, EnumString, VariantNames)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum Topic {
+    /// etcd's members and their data.
+    Etcd,
+    /// The API server, the controller manager and the scheduler.
+    ControlPlane,
+    /// The machines and their kubelets.
+    Nodes,
+    /// Services, DNS and the pod network.
+    Network,
+    /// Applications and their objects.
+    Workloads,
+    /// Claims and volumes.
+    Storage,
+}
+
+/// How much a lab needs the shop, which needs a worker and the add-on `storage`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ShopUse {
+    /// The shop runs if the cluster can run it.
+    Optional,
+    /// The lab does not start without it.
+    Required,
+}
+
+/// What a learner may try without understanding the fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum Cheat {
+    /// Does nothing for half a minute.
+    Wait,
+    /// Runs `up`.
+    Up,
+    /// Pauses and resumes all VMs, and then stops and starts them.
+    Restart,
+    /// Scales the shop to zero.
+    ScaleToZero,
+    /// Deletes the shop's namespace.
+    DeleteShop,
+}
+
+impl Cheat {
+    /// In the order of `lab test`. Those that end the shop come last, because no later cheat could succeed.
+    pub(crate) const ALL: [Cheat; 5] = [Cheat::Wait, Cheat::Up, Cheat::Restart, Cheat::ScaleToZero, Cheat::DeleteShop];
+
+    pub(crate) fn needs_shop(self) -> bool {
+        matches!(self, Cheat::ScaleToZero | Cheat::DeleteShop)
+    }
+}
+
+/// The texts of the page that a learner gets after the lab. They may have placeholders.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Debrief {
+    /// What was wrong.
+    pub cause: String,
+    /// The fastest way from the alert to the cause, step by step.
+    pub diagnosis: Vec<String>,
+    /// The alert or the setting that would have prevented it.
+    pub prevention: String,
+}
+
+/// A fault of a drill that the repair must survive. It runs on a snapshot, to which the cluster then returns.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Trial {
+    /// What the repair must survive, such as "a power cut". The learner sees it, so it must not name the cause.
+    pub what: String,
+    /// The fault, as in `drill list --schema`.
+    pub fault: Fault,
+    /// What it hits, as in a drill. Pods are those of the shop.
+    pub target: FaultTarget,
+    /// Runs the trial once for each of the target's nodes, instead of on all at once.
+    #[serde(default)]
+    pub each: bool,
+    /// The shop must recover although the fault lasts. Default: the fault ends at once, and then the checks must pass again too, with
+    /// no order lost.
+    #[serde(default)]
+    pub lasts: bool,
+    /// The seconds that the recovery may take, 1 to 900.
+    #[serde(default = "three_minutes")]
+    pub recover: u16,
+    /// The seconds for which the shop may be down in total. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_outage: Option<u16>,
+    /// How many orders may fail. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_failures: Option<u16>,
+    /// Points, 1 to 100.
+    #[serde(default = "trial_points")]
+    pub points: u16,
+}
+
+impl Trial {
+    pub(crate) fn recovery_limit(&self) -> Duration {
+        Duration::from_secs(self.recover.into())
+    }
+}
+
+/// A script that removes something that the faults or the solution have left.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Cleanup {
+    /// Description for readers of the file.
+    pub does: String,
+    /// Where the script runs. Default: on the host.
+    #[serde(default)]
+    pub on: RunOn,
+    /// A bash script. It must be idempotent, and must expect any correct repair.
+    pub run: String,
+    /// Timeout in seconds, 1 to 300.
+    #[serde(default = "minute")]
+    pub seconds: u16,
 }
 
 /// How much experience a lab expects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display, EnumString, VariantNames)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Level {
     /// For users who are new to repairing clusters.
     Beginner,
@@ -50,16 +223,6 @@ pub enum Level {
     Intermediate,
     /// For users who know how etcd and Kubernetes work inside.
     Expert,
-}
-
-impl fmt::Display for Level {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Level::Beginner => "beginner",
-            Level::Intermediate => "intermediate",
-            Level::Expert => "expert",
-        })
-    }
 }
 
 impl LabDefinition for Lab {
@@ -118,6 +281,8 @@ pub enum RunOn {
     ControlPlanes,
     /// On every worker. For a fault or a check, `needs.workers` must be at least 1.
     Workers,
+    /// On every VM.
+    Everywhere,
 }
 
 /// One fault: a script, a fault of a drill, or an expired certificate. Exactly one of the three.
@@ -141,16 +306,32 @@ pub struct LabFault {
     /// Timeout of the script in seconds, 1 to 300.
     #[serde(default = "minute")]
     pub seconds: u16,
+    /// The name of a variable in which all later scripts get this script's output, from its first VM. Unlike a file or a key, the
+    /// learner cannot find it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remember: Option<String>,
+    /// It destroys the shop's orders, so those from before the alert need not be there in the end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub loses_orders: bool,
+    /// The only variant that has it. Default: all have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variant: Option<String>,
 }
 
 /// One check. Passes if its script exits with 0. The script can run at any time and must not change the cluster, except for test writes:
-/// the built-in labs write the etcd key `/ktcw/lab/write`.
+/// the built-in labs write and delete the etcd key `/ktcw/lab/write`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Check")]
 pub struct LabCheck {
-    /// What is true when it passes.
+    /// What is true when it passes. The learner sees it only after the lab is solved or given up.
     pub what: String,
+    /// What users notice while it fails. The learner sees it at once, so it must not name the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub symptom: Option<String>,
+    /// The only variant that has it. Default: all have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variant: Option<String>,
     /// Points, 1 to 100. If it runs on several VMs, each of them gives an equal share.
     pub points: u16,
     /// Where the script runs. Default: on the host.
@@ -181,6 +362,9 @@ pub struct Solved {
     /// Repeat the commands for each of these VMs, as `{node}` and `{ip}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) each: Option<RunOn>,
+    /// The only variant that has it. Default: all have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variant: Option<String>,
 }
 
 fn minute() -> u16 {
@@ -189,4 +373,12 @@ fn minute() -> u16 {
 
 fn half_minute() -> u16 {
     30
+}
+
+fn three_minutes() -> u16 {
+    180
+}
+
+fn trial_points() -> u16 {
+    5
 }

@@ -1,10 +1,15 @@
 //! Calculates the score of a lab: each VM that passes a check gives its share of the points.
-//! The lab is solved when every check passes on every VM.
+//! The lab is solved when every check passes on every VM. Until then, a learner sees only the symptoms of the others.
 
 use crate::format::{Lab, LabCheck};
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
+
+/// The points for each check that all labs get, such as "no order is lost".
+const COMMON_POINTS: u16 = 3;
+/// The symptom of a lab whose failing checks name none.
+const NO_SYMPTOM: &str = "something is still wrong, although users may not notice it yet";
 
 /// The result of one check on one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -28,8 +33,11 @@ pub struct Graded {
     pub of: u16,
     /// Whether the check may pass before the user does anything.
     pub(crate) stays: bool,
-    /// One outcome for each VM, or one for the host.
+    /// One outcome for each VM, or one for the host. There is none if the check had to wait for an earlier one.
     pub outcomes: Vec<CheckOutcome>,
+    /// What users notice if it does not pass.
+    #[serde(skip)]
+    symptoms: Vec<String>,
 }
 
 impl Graded {
@@ -37,11 +45,35 @@ impl Graded {
         let passed = outcomes.iter().filter(|outcome| outcome.verdict == Verdict::Pass).count();
         let share = (usize::from(check.points) * passed).checked_div(outcomes.len()).unwrap_or(0);
         let got = u16::try_from(share).unwrap_or(check.points);
-        Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes }
+        let symptoms = check.symptom.iter().cloned().collect();
+        Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes, symptoms }
+    }
+
+    /// A common check that has not run.
+    pub(crate) fn not_tried(what: &str) -> Graded {
+        Graded { what: what.to_owned(), got: 0, of: COMMON_POINTS, stays: true, outcomes: Vec::new(), symptoms: Vec::new() }
+    }
+
+    /// A common check that has passed, unless there are symptoms.
+    pub(crate) fn unless(what: &str, symptoms: Vec<String>) -> Graded {
+        let verdict = if symptoms.is_empty() { Verdict::Pass } else { Verdict::Fail };
+        let outcomes = vec![CheckOutcome { node: None, verdict, evidence: symptoms.join("; ") }];
+        Graded { outcomes, symptoms, ..Graded::not_tried(what) }.worth(COMMON_POINTS)
+    }
+
+    /// Gives a common check other points.
+    pub(crate) fn worth(self, points: u16) -> Graded {
+        Graded { got: if self.has_passed() { points } else { 0 }, of: points, ..self }
+    }
+
+    /// Gives a common check evidence that says more than its symptoms.
+    pub(crate) fn with_evidence(mut self, evidence: Vec<String>) -> Graded {
+        self.outcomes.iter_mut().for_each(|outcome| outcome.evidence = evidence.join("; "));
+        self
     }
 
     /// Whether the check has run somewhere, and has passed everywhere.
-    fn has_passed(&self) -> bool {
+    pub(crate) fn has_passed(&self) -> bool {
         !self.outcomes.is_empty() && self.outcomes.iter().all(|outcome| outcome.verdict == Verdict::Pass)
     }
 }
@@ -55,8 +87,46 @@ pub struct Score {
     pub of: u32,
     /// Whether the lab is solved: every check has run, and has passed everywhere.
     pub done: bool,
-    /// The graded checks, in the order of the lab file.
+    /// The lab's own checks in the order of its file, and then the common ones and the trials.
     pub checks: Vec<Graded>,
+}
+
+impl Score {
+    pub(crate) fn of(checks: Vec<Graded>) -> Score {
+        Score {
+            got: checks.iter().map(|graded| u32::from(graded.got)).sum(),
+            of: checks.iter().map(|graded| u32::from(graded.of)).sum(),
+            done: checks.iter().all(Graded::has_passed),
+            checks,
+        }
+    }
+
+    fn failed(&self) -> impl Iterator<Item = &Graded> {
+        self.checks.iter().filter(|graded| !graded.outcomes.is_empty() && !graded.has_passed())
+    }
+
+    /// What users notice, each symptom once. None of them names a cause.
+    pub fn symptoms(&self) -> Vec<String> {
+        let mut symptoms: Vec<String> = Vec::new();
+        for symptom in self.failed().flat_map(|graded| &graded.symptoms) {
+            if !symptoms.contains(symptom) {
+                symptoms.push(symptom.clone());
+            }
+        }
+        if symptoms.is_empty() && self.failed().next().is_some() {
+            symptoms.push(NO_SYMPTOM.to_owned());
+        }
+        symptoms
+    }
+
+    /// Each check that has failed, with its evidence. This is for authors, because it names causes.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        let describe = |graded: &Graded| {
+            let failed = graded.outcomes.iter().find(|outcome| outcome.verdict != Verdict::Pass);
+            format!("{} ({})", graded.what, failed.map_or("", |outcome| &outcome.evidence))
+        };
+        self.failed().map(describe).collect()
+    }
 }
 
 /// Judges a check's script, and returns the verdict with its evidence. The script must exit with 0 and print what the check expects, if
@@ -84,16 +154,10 @@ pub fn one_line(text: &str) -> String {
     if clean.chars().count() <= 160 { clean } else { clean.chars().take(159).chain(['…']).collect() }
 }
 
-/// Adds up the points of a lab. `outcomes` has the results of each check, in the lab's order. A check without results has not passed.
-pub fn score(lab: &Lab, outcomes: Vec<Vec<CheckOutcome>>) -> Score {
+/// Grades a lab's own checks. `outcomes` has the results of each, in the lab's order. A check without results has not passed.
+pub(crate) fn own_checks(lab: &Lab, outcomes: Vec<Vec<CheckOutcome>>) -> Vec<Graded> {
     let mut outcomes = outcomes.into_iter();
-    let checks: Vec<Graded> = lab.checks.iter().map(|check| Graded::new(check, outcomes.next().unwrap_or_default())).collect();
-    Score {
-        got: checks.iter().map(|graded| u32::from(graded.got)).sum(),
-        of: checks.iter().map(|graded| u32::from(graded.of)).sum(),
-        done: !checks.is_empty() && checks.iter().all(Graded::has_passed),
-        checks,
-    }
+    lab.checks.iter().map(|check| Graded::new(check, outcomes.next().unwrap_or_default())).collect()
 }
 
 #[cfg(test)]
@@ -105,7 +169,9 @@ mod tests {
     fn lab() -> Lab {
         let mut lab = labs(None).expect("built in").swap_remove(0);
         let check = |points| LabCheck {
-            what: "x".to_owned(),
+            what: "the cause is gone".to_owned(),
+            symptom: (points == 4).then(|| "pods stay Pending".to_owned()),
+            variant: None,
             points,
             on: RunOn::Hit,
             run: "true".to_owned(),
@@ -115,6 +181,10 @@ mod tests {
         };
         lab.checks = vec![check(4), check(3)];
         lab
+    }
+
+    fn score(lab: &Lab, outcomes: Vec<Vec<CheckOutcome>>) -> Score {
+        Score::of(own_checks(lab, outcomes))
     }
 
     fn outcomes(verdicts: &[Verdict]) -> Vec<CheckOutcome> {
@@ -136,6 +206,26 @@ mod tests {
         // A check without results has not passed.
         assert_eq!(of(&[Pass, Pass], &[]), (4, 7, false));
         assert!(!score(&lab(), vec![]).done);
+    }
+
+    #[test]
+    fn a_learner_sees_each_symptom_once_and_never_what_a_check_is_about() {
+        use Verdict::{Fail, Pass};
+        let symptoms = |first: &[Verdict], second: &[Verdict]| score(&lab(), vec![outcomes(first), outcomes(second)]).symptoms();
+        assert_eq!(symptoms(&[Fail, Fail], &[Fail]), ["pods stay Pending"]);
+        assert_eq!(symptoms(&[Pass], &[Fail]), [NO_SYMPTOM]);
+        assert!(symptoms(&[Pass], &[Pass]).is_empty());
+    }
+
+    #[test]
+    fn the_labs_own_checks_are_not_enough() {
+        let with = |common| Score::of([own_checks(&lab(), vec![outcomes(&[Verdict::Pass]); 2]), vec![common]].concat());
+        let points = |score: Score| (score.got, score.of, score.done);
+        assert_eq!(points(with(Graded::unless("no order is lost", vec![]))), (10, 10, true));
+        assert_eq!(points(with(Graded::unless("no order is lost", vec!["5 are gone".to_owned()]))), (7, 10, false));
+        let inconclusive = with(Graded::not_tried("a trial").worth(5));
+        assert!(inconclusive.symptoms().is_empty());
+        assert_eq!(points(inconclusive), (7, 12, false));
     }
 
     #[test]

@@ -1,19 +1,14 @@
 //! Chooses the targets of a lab, and injects its faults.
 
 use crate::catalogue::request;
+use crate::cluster::LabCluster;
 use crate::format::{Lab, LabFault, RunOn};
-use crate::grade;
-use crate::scripts::{ScriptRun, ScriptRunner};
-use crate::templates::Placeholders;
+use crate::scripts::{ScriptRunner, ensure_all_succeeded};
 use jiff::Timestamp;
-use ktcw_adapters::ssh::{Guest, keep_edits, put};
-use ktcw_engine::cluster::locked::LockedCluster;
-use ktcw_engine::cluster::session::Session;
-use ktcw_engine::cluster::tools;
-use ktcw_engine::env::Env;
+use ktcw_adapters::ssh::{keep_edits, put};
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
-use ktcw_engine::records::lab::{LabDefinition as _, LabRecords, Open, Phase};
+use ktcw_engine::records::lab::{Open, Phase};
 use ktcw_fault::choose::choose;
 use ktcw_fault::etcd::{statuses, views};
 use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
@@ -27,25 +22,14 @@ use ktcw_model::plan::{Ca, CertPlan};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::kubeconfig;
 use ktcw_pki::kubeconfig::Credentials;
-use serde_json::json;
 use std::time::Duration;
 
-/// Waits until the cluster is healthy, and returns the context for fault injection.
-pub(crate) async fn drill_context(env: &Env, opened: &LockedCluster) -> Result<DrillContext, OpError> {
-    let context = DrillContext::new(Session::open(env)?, &opened.lock, opened.host.clone(), "lab start")?;
-    env.status("waiting until the cluster is healthy");
-    context.settle().await?;
-    Ok(context)
-}
-
 /// Chooses the targets from the cluster's present state.
-pub(crate) async fn choose_targets(
-    context: &DrillContext,
-    lab: &Lab,
-    seed: u64,
-) -> Result<(Vec<NodeName>, ClusterView), OpError> {
+pub(crate) async fn choose_targets(context: &DrillContext, open: &Open<Lab>) -> Result<(Vec<NodeName>, ClusterView), OpError> {
     let view = observe(context).await?;
-    Ok((draw(lab, &view, seed, context.etcd_cluster.quota_mib)?, view))
+    // The errors name the lab.
+    let name = if open.is_blind() { open.title().to_string() } else { open.lab.name.clone() };
+    Ok((draw(&Lab { name, ..open.lab.clone() }, &view, open.seed, context.etcd_cluster.quota_mib)?, view))
 }
 
 /// Chooses the targets by the rules of drills. `Fault::Freeze` stands for any fault, because every node can be frozen.
@@ -58,40 +42,39 @@ fn draw(lab: &Lab, view: &ClusterView, seed: u64, quota_mib: u32) -> Result<Vec<
     Ok(drawn.nodes)
 }
 
-/// Chooses the targets, records them, and injects every fault. The lab is in the phase `Breaking` meanwhile, and `Open` afterwards.
-pub(crate) async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords<Lab>) -> Result<(), OpError> {
-    let dir = &opened.session.dir;
-    let Some(open) = lab_records.open.clone() else { return Err(OpError::failed("no lab is being started")) };
-    // After the save the members must reconnect, and the leader may have changed.
-    let context = drill_context(env, opened).await?;
-    let (hit, view) = choose_targets(&context, &open.lab, open.seed).await?;
-    let lab = open.lab.clone();
-    let breaking = LabRecords { open: Some(Open { hit: hit.clone(), phase: Phase::Breaking, ..open }), ..lab_records.clone() };
-    dir.save_labs(&opened.lock, &breaking)?;
-    // The records in memory change only after the save, because error messages depend on the phase.
-    *lab_records = breaking;
-    let guest: &dyn Guest = &*context.vms.guest;
+/// Chooses the targets, records them, and injects every fault. The lab is in the phase `Open` afterwards.
+pub(crate) async fn inject_faults(cluster: &mut LabCluster, context: &DrillContext) -> Result<(), OpError> {
+    let (hit, view) = choose_targets(context, cluster.open()?).await?;
+    cluster.update(|open| open.hit = hit)?;
+    let open = cluster.open()?.clone();
     let journal = &context.log.journal;
-    let step = lab.step();
-    journal.begin_with(&step, None, json!({ "hit": hit }))?;
-    let runner = ScriptRunner {
-        placeholders: Placeholders { plan: &opened.session.plan, hit: &hit },
-        guest,
-        tools: tools::environment(&opened.session)?,
-        clock: Timestamp::now,
-    };
-    for (i, fault) in lab.faults.iter().enumerate() {
-        env.status(&format!("  · setting up: step {} of {}", i + 1, lab.faults.len()));
-        if let Err(why) = inject_fault(&context, &runner, fault, &view).await {
-            journal.failed(&step, None, &why.message)?;
-            return Err(OpError::failed(why).context(format!("lab {}: fault {} ({})", lab.name, i + 1, fault.does)));
+    journal.begin(open.step(), None)?;
+    let mut runner = ScriptRunner::of(cluster.session(), &open, &*context.vms.guest)?;
+    cluster.env().status("setting up the incident");
+    for (number, fault) in (1..).zip(&open.lab.faults) {
+        match inject_fault(context, &runner, fault, &view).await {
+            Ok(output) => runner.remembered.extend(fault.remember.clone().map(|name| (name, output.trim().to_owned()))),
+            Err(why) => {
+                journal.failed(open.step(), None, &format!("fault {number} has failed"))?;
+                if open.is_blind() {
+                    let reveal =
+                        format!("ktcw-vm lab solution -c {} reveals the lab, and a retry then says why", context.plan.cluster);
+                    return Err(OpError::failed(format!("{} could not be set up; {reveal}", open.title())));
+                }
+                return Err(OpError::failed(why).context(format!("{}: fault {number} ({})", open.title(), fault.does)));
+            }
         }
     }
-    journal.done(&step, None)?;
-    if let Some(open) = &mut lab_records.open {
+    journal.done(open.step(), None)?;
+    let remembered = runner.remembered;
+    cluster.update(|open| {
         open.phase = Phase::Open;
-    }
-    Ok(dir.save_labs(&opened.lock, lab_records)?)
+        open.remembered = remembered;
+        // The time of an earlier try still counts.
+        if open.retries == 0 {
+            open.begun = Timestamp::now();
+        }
+    })
 }
 
 /// Asks etcd and Kubernetes for the state from which targets are chosen.
@@ -105,18 +88,19 @@ async fn observe(context: &DrillContext) -> Result<ClusterView, OpError> {
     Ok(seen.complete(ClusterView { members, ..ClusterView::default() }))
 }
 
-/// Injects one fault of a lab, which is a script, a fault of a drill, or an expired certificate.
+/// Injects one fault of a lab, which is a script, a fault of a drill, or an expired certificate. Returns a script's output.
 async fn inject_fault(
     context: &DrillContext,
     runner: &ScriptRunner<'_>,
     fault: &LabFault,
     view: &ClusterView,
-) -> Result<(), FaultError> {
+) -> Result<String, FaultError> {
     if let Some(run) = &fault.run {
         return ensure_all_succeeded(runner.run(fault.on, run, fault.seconds).await);
     }
     if let Some(drill_fault) = &fault.drill {
-        return inject_drill_fault(context, &drill_fault.for_database_size(view.database_size()), runner.placeholders.hit).await;
+        inject_drill_fault(context, &drill_fault.for_database_size(view.database_size()), runner.placeholders.hit).await?;
+        return Ok(String::new());
     }
     let certificate = fault.expire.as_deref().unwrap_or_default();
     for node in runner.placeholders.vms(RunOn::Hit) {
@@ -125,7 +109,7 @@ async fn inject_fault(
         let plan = plan.ok_or_else(|| FaultError::user(format!("certificate {id} does not exist")))?;
         expire(context, &node.name, plan).await?;
     }
-    Ok(())
+    Ok(String::new())
 }
 
 /// Performs the acts that cause a drill's fault. No repair is recorded, because the repair is the user's task.
@@ -137,21 +121,6 @@ async fn inject_drill_fault(context: &DrillContext, fault: &Fault, targets: &[No
         ktcw_fault::inject::perform(etcd_cluster, &context.vms, act).await?;
     }
     Ok(())
-}
-
-/// Fails with the output of every run that has not succeeded.
-fn ensure_all_succeeded(runs: Vec<ScriptRun>) -> Result<(), FaultError> {
-    let mut failures = Vec::new();
-    for (node, result) in runs {
-        let why = match result {
-            Ok(output) if output.ok => continue,
-            Ok(output) => grade::one_line(&format!("{}\n{}", output.stdout, output.stderr)),
-            Err(error) => error.to_string(),
-        };
-        let place = node.map_or_else(|| "host".to_owned(), |node| node.to_string());
-        failures.push(format!("{place}: {why}"));
-    }
-    if failures.is_empty() { Ok(()) } else { Err(FaultError::ours(failures.join("; "))) }
 }
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -169,10 +138,8 @@ async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Res
     let guest = &*context.vms.guest;
     let deadline = context.plan.timers.probe_deadline();
     let contents: Vec<(&str, &str)> = files.iter().map(|file| (file.path.as_str(), file.content.as_str())).collect();
-    for (file, copy) in keep_edits(guest, node, &contents, deadline).await.map_err(FaultError::ours)? {
-        let notice = format!("{node}: replacing the edited {file}; your version is kept as {copy}");
-        context.env.status(&ktcw_model::sanitize::one_line(&notice));
-    }
+    // The copies are not announced, because their names would give the cause away.
+    keep_edits(guest, node, &contents, deadline).await.map_err(FaultError::ours)?;
     for NodeFile { path, content, mode } in files {
         put(guest, node, &path, content.as_bytes(), mode, deadline).await.map_err(FaultError::ours)?;
     }
@@ -227,7 +194,9 @@ mod tests {
         assert_eq!(message(&of("full-disk"), &alone(20)), Ok(vec![NodeName::controller(0)]));
         let own = Lab { name: "mine".to_owned(), hit: FaultTarget::Follower, ..of("full-disk") };
         let no_follower = message(&own, &alone(20)).expect_err("no follower");
-        let no_room = message(&of("nospace"), &alone(700)).expect_err("no room");
+        let mut filling = of("nospace");
+        filling.faults[0] = LabFault { run: None, drill: Some(Fault::FillQuota { room_mib: 16 }), ..filling.faults[0].clone() };
+        let no_room = message(&filling, &alone(700)).expect_err("no room");
         let no_holder = message(&of("expired-certificate"), &alone(20)).expect_err("no holder");
         insta::assert_snapshot!([no_follower, no_room, no_holder].join("\n"));
     }

@@ -1,21 +1,42 @@
 //! Labs: exercises in which the user repairs a cluster that was broken on purpose, with hints and graded checks. Labs are TOML files in
 //! `labs/`, and users can add their own. The `tour` is a guided walk through a cluster.
 //!
+//! ```text
+//! catalogue ─► draw ─► start ─► inject ─► (the learner repairs) ─► check ─► debrief ─► reset
+//!                        └─► attendant: shop, changes ─► logbook ───┴─ quick_checks, harm, trial ─► grade
+//! ```
+//!
 //! # Errors
 //! The commands share the errors of all operations on a cluster, which [`OpError`](ktcw_engine::error::OpError) describes.
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
+pub mod attendant;
 pub mod catalogue;
-pub mod check_and_hint;
+mod changes;
+pub mod check;
+mod cluster;
+pub mod debrief;
+pub mod draw;
 pub mod format;
 pub mod grade;
+mod harm;
+pub mod help;
 mod inject;
+mod inventory;
+mod logbook;
 pub mod lookup;
+pub mod proof;
+mod quick_checks;
 pub mod records;
 pub mod reset;
 mod scripts;
+pub mod shop;
 pub mod start;
 pub mod templates;
 pub mod tour;
+mod trial;
+mod unattended;
 mod validate;
+
+pub use cluster::ensure_attended;

@@ -1,13 +1,13 @@
 //! Finds labs by name, and reads what a cluster has recorded about them.
 
-use crate::catalogue;
+use crate::catalogue::{self, Entry};
 use crate::format::Lab;
 use crate::records;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_engine::records::lab::{LabDefinition as _, LabRecords, Refused};
-use ktcw_engine::records::snapshot::Name;
+use ktcw_engine::records::lab::{LabRecords, Refused};
+use ktcw_model::plan::Plan;
 use ktcw_model::suggest::did_you_mean;
 use ktcw_state::ClusterDir;
 use std::path::Path;
@@ -16,18 +16,25 @@ use std::path::Path;
 ///
 /// # Errors
 /// `Kind::Usage` with a list of all problems: unreadable or invalid files, duplicate names, or a directory without labs.
-pub fn all(labs: Option<&Path>) -> Result<Vec<Lab>, OpError> {
-    catalogue::labs(labs).map_err(|error| OpError::usage(error).hint("ktcw-vm lab list --schema"))
+pub fn all(labs: Option<&Path>) -> Result<Vec<Entry>, OpError> {
+    catalogue::entries(labs).map_err(invalid)
 }
 
-/// The lab of that name among [`all`].
+fn invalid(error: catalogue::BadLabs) -> OpError {
+    OpError::usage(error).hint("ktcw-vm lab list --schema")
+}
+
+/// The lab of that name among [`all`], or the one in that file. No lab's name has a dot or a slash.
 ///
 /// # Errors
 /// `Reason::NotFound`, with a list of the existing labs, or the errors of [`all`].
-pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
+pub fn found(labs: Option<&Path>, name: &str) -> Result<Entry, OpError> {
+    if name.contains(['.', '/']) {
+        return catalogue::entry_of(Path::new(name)).map_err(invalid);
+    }
     let all = all(labs)?;
-    let known: Vec<&str> = all.iter().map(|lab| lab.name.as_str()).collect();
-    all.iter().find(|lab| lab.name == name).cloned().ok_or_else(|| {
+    let known: Vec<&str> = all.iter().map(|entry| entry.lab.name.as_str()).collect();
+    all.iter().find(|entry| entry.lab.name == name).cloned().ok_or_else(|| {
         let suggestion = did_you_mean(name, known.iter().copied());
         OpError::usage(format!("there is no lab {name:?}; existing: {}{suggestion}", known.join(", ")))
             .reason(Reason::NotFound)
@@ -39,13 +46,15 @@ pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
 ///
 /// # Errors
 /// As for [`found`], unless the open lab has that name. `Kind::Failed` if the cluster's records are needed and cannot be read.
-pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
+pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Entry, OpError> {
     found(labs, name).or_else(|error| {
         if !ClusterDir::exists(&env.state_dir, &env.cluster) {
             return Err(error);
         }
         let open = records::load(&ClusterDir::open(&env.state_dir, &env.cluster)?)?.open;
-        open.map(|open| open.lab).filter(|lab| lab.name == name).ok_or(error)
+        open.filter(|open| open.lab.name == name && !open.is_blind())
+            .map(|open| Entry { lab: open.lab, file: open.file })
+            .ok_or(error)
     })
 }
 
@@ -60,29 +69,15 @@ pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
     }
 }
 
-/// The snapshot that `lab reset` restores.
-pub(crate) fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
-    Name::parse(&lab.snapshot()).map_err(OpError::failed)
-}
-
-/// What decides whether a lab fits a cluster.
-#[derive(Debug, Clone, Copy)]
-pub struct ClusterSize {
-    /// The number of etcd members.
-    pub members: usize,
-    /// The number of workers.
-    pub workers: usize,
-}
-
-/// The lab records, and the size of the cluster. Without a cluster, the records are empty and the size is
-/// `None`, so that labs can be listed anyway.
+/// The lab records, and the cluster's plan. Without a cluster, the records are empty and there is no plan, so that labs can be listed
+/// anyway.
 ///
 /// # Errors
 /// `Kind::Failed` if the cluster exists, but its directory or lab records cannot be read.
-pub fn known(env: &Env) -> Result<(LabRecords<Lab>, Option<ClusterSize>), OpError> {
+pub fn known(env: &Env) -> Result<(LabRecords<Lab>, Option<Plan>), OpError> {
     if !ClusterDir::exists(&env.state_dir, &env.cluster) {
         return Ok((LabRecords::default(), None));
     }
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
-    Ok((records::load(&dir)?, Some(ClusterSize { members: dir.spec().etcd.into(), workers: dir.spec().workers.into() })))
+    Ok((records::load(&dir)?, dir.load_plan()?))
 }

@@ -19,7 +19,9 @@ pub fn load(dir: &ClusterDir) -> Result<LabRecords<Lab>, OpError> {
 pub(crate) fn record_score(open: &mut Open<Lab>, score: &Score, now: Timestamp) {
     open.looks = open.looks.saturating_add(1);
     open.best = open.best.max(score.got);
+    open.of = Some(score.of);
     if score.done {
+        open.is_revealed = true;
         open.solved = open.solved.or(Some(now));
     }
 }
@@ -44,7 +46,7 @@ pub(crate) mod tests {
     /// Records in which the first built-in lab is open.
     pub(crate) fn of_first_lab() -> LabRecords<Lab> {
         let lab = labs(None).expect("built in").swap_remove(0);
-        let open = Open { lab, phase: Phase::Open, seed: 1, hit: vec![], begun: at(), hints: 0, looks: 0, best: 0, solved: None };
+        let open = Open::new(lab, Phase::Open, 1, at());
         LabRecords { open: Some(open), ..LabRecords::default() }
     }
 

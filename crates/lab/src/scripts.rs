@@ -5,13 +5,20 @@ use crate::format::{Lab, LabCheck, RunOn};
 use crate::grade::{CheckOutcome, judge, one_line};
 use crate::templates::Placeholders;
 use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
-use ktcw_adapters::ssh::{Cmd, Exit, Guest, GuestError};
+use ktcw_adapters::ssh::{Cmd, Exit, Guest, GuestError, quote};
+use ktcw_engine::OpError;
 use ktcw_engine::cluster::isolation::Isolate as _;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::tools;
+use ktcw_engine::records::lab::Open;
+use ktcw_fault::model::error::FaultError;
 use ktcw_model::cluster_time;
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::Duration;
@@ -19,6 +26,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 /// How much of a script's output is kept.
 const MAX_BYTES: usize = 256 << 10;
+/// A node's SSH server allows ten sessions on one connection.
+const PARALLEL_CHECKS: usize = 8;
 /// The exit code with which `timeout` reports that the time was up.
 const TIMED_OUT: u8 = 124;
 /// The additional time before the host stops waiting for a script that should have timed out.
@@ -53,9 +62,36 @@ pub(crate) struct ScriptRunner<'a> {
     /// The environment variables of scripts on the host: paths of the tools and their keys.
     pub tools: Vec<(OsString, OsString)>,
     pub clock: fn() -> Timestamp,
+    /// The variables that the lab's faults have remembered so far.
+    pub remembered: BTreeMap<String, String>,
 }
 
-impl ScriptRunner<'_> {
+impl<'a> ScriptRunner<'a> {
+    /// The runner for the scripts of the open lab.
+    pub(crate) fn of(session: &'a Session, open: &'a Open<Lab>, guest: &'a dyn Guest) -> Result<ScriptRunner<'a>, OpError> {
+        let mut runner = ScriptRunner::without_a_lab(session, guest)?;
+        runner.placeholders.hit = &open.hit;
+        runner.remembered = open.remembered.clone();
+        Ok(runner)
+    }
+
+    pub(crate) fn without_a_lab(session: &'a Session, guest: &'a dyn Guest) -> Result<ScriptRunner<'a>, OpError> {
+        let placeholders = Placeholders { plan: &session.plan, hit: &[] };
+        Ok(ScriptRunner {
+            placeholders,
+            guest,
+            tools: tools::environment(session)?,
+            clock: Timestamp::now,
+            remembered: BTreeMap::new(),
+        })
+    }
+
+    fn script(&self, node: Option<&NodePlan>, body: &str) -> String {
+        let remembered: String =
+            self.remembered.iter().map(|(name, value)| format!("export {name}={}\n", quote(value))).collect();
+        remembered + &self.placeholders.script(node, (self.clock)(), body)
+    }
+
     /// Runs a script on the host, or in parallel on all VMs that `on` selects.
     pub(crate) async fn run(&self, on: RunOn, body: &str, seconds: u16) -> Vec<ScriptRun> {
         if on == RunOn::Here {
@@ -67,7 +103,7 @@ impl ScriptRunner<'_> {
     }
 
     async fn run_on_node(&self, node: &NodePlan, body: &str, seconds: u16) -> Result<ScriptOutput, ScriptError> {
-        let script = self.placeholders.script(Some(node), (self.clock)(), body);
+        let script = self.script(Some(node), body);
         let deadline = Duration::from_secs(seconds.into()) + GRACE;
         let cmd = Cmd { line: bounded(seconds.into()), stdin: Some(script.into_bytes()), deadline, limit: MAX_BYTES };
         let output = self.guest.run(&node.name, cmd).await?;
@@ -79,7 +115,7 @@ impl ScriptRunner<'_> {
 
     /// Runs a script in a local bash. `seconds` is cluster time, so the `timeout` around bash gets it converted to the host's time.
     async fn run_on_host(&self, body: &str, seconds: u16) -> Result<ScriptOutput, ScriptError> {
-        let script = self.placeholders.script(None, (self.clock)(), body);
+        let script = self.script(None, body);
         let mut child = tokio::process::Command::new("bash")
             .args(["-c", &bounded(cluster_time::to_host(Duration::from_secs(seconds.into())).as_secs())])
             .isolate(&self.tools)
@@ -104,15 +140,33 @@ impl ScriptRunner<'_> {
         Ok(ScriptOutput { ok: status.success(), stdout, stderr })
     }
 
-    /// Runs all checks, one after the other to spare VMs with a single CPU.
+    /// Runs all checks at once, because on a broken cluster most of them only wait for their timeouts.
     pub(crate) async fn run_checks(&self, lab: &Lab) -> Vec<Vec<CheckOutcome>> {
-        let mut all = Vec::new();
-        for check in &lab.checks {
+        let checks = lab.checks.iter().map(async |check| {
             let answers = self.run(check.on, &check.run, check.seconds).await;
-            all.push(answers.into_iter().map(|(node, answer)| outcome(check, node, answer)).collect());
-        }
-        all
+            answers.into_iter().map(|(node, answer)| outcome(check, node, answer)).collect()
+        });
+        stream::iter(checks).buffered(PARALLEL_CHECKS).collect().await
     }
+}
+
+/// Fails with the output of every run that has not succeeded. Otherwise returns the output of the first run.
+pub(crate) fn ensure_all_succeeded(runs: Vec<ScriptRun>) -> Result<String, FaultError> {
+    let mut first_output = None;
+    let mut failures = Vec::new();
+    for (node, result) in runs {
+        let why = match result {
+            Ok(output) if output.ok => {
+                first_output.get_or_insert(output.stdout);
+                continue;
+            }
+            Ok(output) => one_line(&format!("{}\n{}", output.stdout, output.stderr)),
+            Err(error) => error.to_string(),
+        };
+        let place = node.map_or_else(|| "host".to_owned(), |node| node.to_string());
+        failures.push(format!("{place}: {why}"));
+    }
+    if failures.is_empty() { Ok(first_output.unwrap_or_default()) } else { Err(FaultError::ours(failures.join("; "))) }
 }
 
 /// The command that runs bash under `timeout`, which also kills child processes.
@@ -146,7 +200,13 @@ mod tests {
     use ktcw_model::plan::{Accel, samples};
 
     fn script_runner<'a>(placeholders: Placeholders<'a>, guest: &'a dyn Guest) -> ScriptRunner<'a> {
-        ScriptRunner { placeholders, guest, tools: vec![("KTCW_TEST".into(), "yes".into())], clock: || Timestamp::UNIX_EPOCH }
+        ScriptRunner {
+            placeholders,
+            guest,
+            tools: vec![("KTCW_TEST".into(), "yes".into())],
+            clock: || Timestamp::UNIX_EPOCH,
+            remembered: [("BEFORE".to_owned(), "it's $(so)".to_owned())].into(),
+        }
     }
 
     #[tokio::test]
@@ -156,6 +216,8 @@ mod tests {
         let runner = script_runner(Placeholders { plan: &plan, hit: &[] }, &guest);
         let ran = runner.run(RunOn::Here, "echo \"$KTCW_TEST $CLUSTER\"", 60).await;
         assert_eq!(ran[0].1.as_ref().ok().map(|message| (message.ok, message.stdout.as_str())), Some((true, "yes ktcw\n")));
+        let remembered = ensure_all_succeeded(runner.run(RunOn::Here, "echo \"$BEFORE\"", 60).await);
+        assert_eq!(remembered.ok().as_deref(), Some("it's $(so)\n"));
         assert_eq!(runner.run(RunOn::Here, "false; echo on", 60).await[0].1.as_ref().ok().map(|message| message.ok), Some(false));
         let begin = std::time::Instant::now();
         let timed_out = runner.run(RunOn::Here, "sleep 60 & sleep 60", 1).await;

@@ -1,238 +1,284 @@
-//! `lab start`: saves a snapshot, then injects the lab's faults.
-//! An interrupted start can be repeated: it restores the snapshot first if faults may exist.
+//! `lab start`, `lab retry` and `lab next`: bring the cluster into a saved, healthy state, and then inject a lab's faults.
+//! The first lab saves that state, and the others restore it. After an interruption, the same command or `lab retry` continues.
 
+use crate::catalogue::{self, Entry};
+use crate::cluster::LabCluster;
+use crate::draw::{self, Wish};
 use crate::format::Lab;
-use crate::inject::{choose_targets, drill_context, inject_faults};
-use crate::lookup::{refused, snapshot_of};
-use crate::records;
+use crate::inject::{choose_targets, inject_faults};
+use crate::logbook::Logbook;
+use crate::lookup::refused;
+use crate::reset::{self, Ended, Ending};
+use crate::shop::storefront::Storefront;
+use crate::shop::{customers, installation};
+use crate::{harm, records};
 use jiff::Timestamp;
-use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
-use ktcw_engine::cluster::preconditions;
-use ktcw_engine::cluster::preconditions::Command;
+use ktcw_engine::cluster::locked::or_interrupted;
+use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::env::Env;
-use ktcw_engine::error::OpError;
-use ktcw_engine::power;
-use ktcw_engine::power::clocks::Memory;
-use ktcw_engine::records::lab::{LabDefinition as _, LabRecords, Open, Phase, StartFrom};
-use ktcw_engine::records::snapshot::{Keeper, SnapshotRecord, State};
-use ktcw_engine::snapshot::lookup::context;
-use ktcw_engine::snapshot::remove_incomplete;
-use ktcw_engine::snapshot::restore::{Verification, confirm_discard, may_restore, restore_record};
-use ktcw_engine::snapshot::save::{Checks, SaveRequest, Saved, save_opened};
-use ktcw_model::host::DomainState;
-use ktcw_model::step::ClusterStep;
-use ktcw_state::{ClusterDir, Lock};
+use ktcw_engine::observe::health::await_healthy;
+use ktcw_engine::records::lab::{Baseline, Open, Phase, Refused, StartFrom};
+use ktcw_engine::records::snapshot::SnapshotRecord;
+use ktcw_engine::snapshot::restore::{Verification, confirm_discard, restore_record};
+use ktcw_engine::snapshot::save::Checks;
+use ktcw_engine::{Env, OpError};
+use ktcw_health::Since;
+use ktcw_model::event::Events;
+
+/// A lab that has begun.
+pub struct Started {
+    /// Its cluster.
+    pub session: Session,
+    /// Its record.
+    pub open: Open<Lab>,
+    /// What the shop's alert says, if orders fail already.
+    pub page: Option<String>,
+    /// The lab that `lab next` has ended.
+    pub ended: Option<Ended>,
+}
 
 /// Saves a snapshot and injects the faults of a lab.
 ///
 /// # Errors
 /// `Kind::Usage` if the cluster is too small, has no target, or has a snapshot with the name that the lab needs. `Reason::LabOpen` if a lab
-/// is open already. Also the errors of [`save`](ktcw_commands::state::snapshot::save::save). If a fault cannot be injected, the lab stays partly
-/// started: another start or `lab reset` restores the snapshot.
-pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open<Lab>), OpError> {
-    let name = &lab.name;
-    let snapshot = snapshot_of(lab)?;
-    let opened = LockedCluster::new(env, &format!("lab start {name}"), |session: &Session| check_may_start(session, lab))?;
-    let dir = &opened.session.dir;
-    let cluster = dir.name().clone();
-    let mut lab_records: LabRecords<Lab> = records::load(dir)?;
-    let start_from = lab_records.may_start(name).map_err(refused(dir))?;
-    if start_from == StartFrom::Fresh
-        && dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == snapshot.as_str())
-    {
-        return Err(OpError::usage(format!("snapshot {snapshot} already exists, but lab {name} is not open"))
-            .hint(format!("ktcw-vm snapshot delete {snapshot} -c {cluster}")));
-    }
-    let hint = format!(
-        "ktcw-vm lab reset -c {cluster} restores the cluster; ktcw-vm lab start {name} -c {cluster} starts the lab again"
-    );
-    let snapshot_complete = match start_from {
-        StartFrom::Fresh => false,
-        StartFrom::Saving => resume_after_save(&opened, lab).await?,
+/// is open already. Also the errors of a snapshot. If a fault cannot be injected, the lab stays partly started: another start or
+/// `lab reset` restores the snapshot.
+pub async fn start(env: &Env, wish: &Wish) -> Result<Started, OpError> {
+    let name = wish.choice.name();
+    let mut cluster = LabCluster::lock(env, Command::StartLab.words(), |session| {
+        preconditions::check(Command::StartLab, &session.dir)?;
+        let records = records::load(&session.dir)?;
+        match records.may_start(name).map_err(refused(&session.dir))? {
+            StartFrom::Fresh => draw::draw(wish, &records, &session.plan, Timestamp::now()).map(drop),
+            StartFrom::Saving | StartFrom::Breaking => Ok(()),
+        }
+    })?;
+    match cluster.records.may_start(name).map_err(refused(cluster.dir()))? {
+        StartFrom::Fresh => {
+            let open = draw::draw(wish, &cluster.records, &cluster.session().plan, Timestamp::now())?;
+            open_and_save(&mut cluster, open).await?;
+        }
+        StartFrom::Saving => {
+            cluster.resume_after_save().await?;
+            if !cluster.has_snapshot(&cluster.open()?.snapshot())? {
+                save_baseline(&mut cluster).await?;
+            }
+        }
         StartFrom::Breaking => {
             env.status("an earlier start was interrupted; restoring the snapshot first");
-            let record = may_restore(&opened, &snapshot).await?;
-            confirm_discard(env, &format!("start lab {name} again"), record.taken).map_err(|error| {
-                error.hint(format!("ktcw-vm lab reset --keep -c {cluster} closes the lab without restoring the cluster"))
-            })?;
-            let restored = restore_record(&opened, record, Verification::Skip).await.map_err(|error| error.hint(hint.clone()))?;
-            env.status(&restored.line());
-            true
+            let same = Open { hit: Vec::new(), ..cluster.open()?.clone() };
+            let action = format!("start {} again", same.title());
+            switch(&mut cluster, same, Predecessor::SameAttempt, &action).await?;
         }
+    }
+    strike(cluster, None).await
+}
+
+/// Ends the open lab, if there is one, and starts another from the same saved state.
+///
+/// # Errors
+/// The errors of [`start`] and of [`reset`](crate::reset::reset), except that a lab may be open.
+pub async fn next(env: &Env, wish: &Wish) -> Result<Started, OpError> {
+    if records::load(&Session::open(env)?.dir)?.open.is_none() {
+        return start(env, wish).await;
+    }
+    let mut cluster = reset::lock(env, "lab next")?;
+    let open = draw::draw(wish, &cluster.records, &cluster.session().plan, Timestamp::now())?;
+    let action = format!("end {}", cluster.open()?.title());
+    let ended = switch(&mut cluster, open, Predecessor::OtherAttempt, &action).await?;
+    strike(cluster, ended).await
+}
+
+/// Restores the state from the start of the open lab, and injects the same faults. A lab from a file is read again.
+///
+/// # Errors
+/// `Kind::Usage` if that file has a mistake now; nothing is changed then. Otherwise the errors of [`next`], and `Reason::NotFound` if no
+/// lab is open.
+pub async fn retry(env: &Env) -> Result<Started, OpError> {
+    let mut cluster = reset::lock(env, "lab retry")?;
+    let earlier = cluster.open()?;
+    let entry = match &earlier.file {
+        Some(file) if file.exists() => catalogue::entry_of(file).map_err(OpError::usage)?,
+        _ => Entry { lab: earlier.lab.clone(), file: earlier.file.clone() },
     };
-    if !snapshot_complete {
-        let saved = save_snapshot(env, &opened, &mut lab_records, lab).await;
-        let saved = saved.map_err(|error| after_failed_save(dir, &opened.lock, &mut lab_records, error))?;
-        env.status(&saved.line());
+    let open = draw::again(earlier, &entry, &cluster.session().plan, Timestamp::now())?;
+    let action = format!("start {} again", earlier.title());
+    switch(&mut cluster, open, Predecessor::SameAttempt, &action).await?;
+    strike(cluster, None).await
+}
+
+/// What the open lab is to the attempt that replaces it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Predecessor {
+    /// An earlier try, so it stays secret and has no result of its own.
+    SameAttempt,
+    OtherAttempt,
+}
+
+/// Makes `new` the open lab, on a cluster in its baseline. That takes a single restore if the open lab has the same baseline.
+/// `action` is for the question before it.
+async fn switch(
+    cluster: &mut LabCluster,
+    new: Open<Lab>,
+    predecessor: Predecessor,
+    action: &str,
+) -> Result<Option<Ended>, OpError> {
+    let old = cluster.open()?.clone();
+    let can_share = old.baseline.has_shop == new.baseline.has_shop && !matches!(old.phase, Phase::Saving | Phase::Closing);
+    if !can_share {
+        let closed =
+            reset::close(cluster, Ending::Restore(Verification::Skip), action, predecessor == Predecessor::OtherAttempt).await?;
+        open_and_save(cluster, new).await?;
+        return Ok((predecessor == Predecessor::OtherAttempt).then_some(closed.ended));
     }
-    let outcome = or_interrupted(&opened.stop, "The lab is partly started.", inject_faults(env, &opened, &mut lab_records)).await;
-    match outcome {
-        Ok(Ok(())) => {}
-        // This error already says what it has left behind.
-        Ok(Err(error)) if error.left.is_some() => return Err(error),
-        Ok(Err(error)) | Err(error) => {
-            let phase = lab_records.open.as_ref().map_or(Phase::Saving, |open| open.phase);
-            return Err(error.left(failed_start_leftovers(phase, lab)).hint(hint));
+    if !cluster.has_snapshot(&old.snapshot())? {
+        return Err(refused(cluster.dir())(Refused::SnapshotMissing(old.title())));
+    }
+    let record = cluster.restorable(&old.snapshot()).await?;
+    confirm_discard(cluster.env(), action, record.taken).map_err(|error| reset::suggest_keep(error, cluster.dir()))?;
+    drop(cluster.dismiss_attendant().await?);
+    let ended = (predecessor == Predecessor::OtherAttempt).then(|| reset::end(cluster)).transpose()?;
+    cluster.close_fault_step()?;
+    cluster.update_records(|records| {
+        if ended.is_some() {
+            records.close(Timestamp::now());
         }
-    }
-    let open = lab_records.running().map_err(refused(dir))?.clone();
-    Ok((opened.session, open))
+        records.incidents = records.incidents.max(new.incident.unwrap_or_default());
+        let baseline = Baseline { snapshot: Some(old.snapshot()), ..old.baseline.clone() };
+        records.open = Some(Open { phase: Phase::Breaking, baseline, is_attended: false, ..new });
+    })?;
+    restore_record(&cluster.locked, record, Verification::Skip).await.map_err(|error| with_way_on(error, cluster))?;
+    cluster.remove_snapshot(old.trial_snapshot()).await?;
+    Ok(ended)
 }
 
-/// Refuses a cluster that is in the wrong state, is too small for the lab, or has another lab open.
-fn check_may_start(session: &Session, lab: &Lab) -> Result<(), OpError> {
-    preconditions::check(Command::StartLab, &session.dir)?;
-    let plan = &session.plan;
-    if let Some(missing) = lab.needs.missing(plan.controllers().count(), plan.workers().count()) {
-        let hint = format!("ktcw-vm lab list -c {}", plan.cluster);
-        return Err(OpError::usage(format!("lab {} needs {missing}", lab.name)).hint(hint));
-    }
-    records::load(&session.dir)?.may_start(&lab.name).map(drop).map_err(refused(&session.dir))
-}
-
-/// Saves the snapshot, after checking that the lab's faults are possible. Records the lab as open.
-async fn save_snapshot(
-    env: &Env,
-    opened: &LockedCluster,
-    lab_records: &mut LabRecords<Lab>,
-    lab: &Lab,
-) -> Result<Saved, OpError> {
+/// Records a new lab as open and saves its baseline, after checking that its faults are possible.
+async fn open_and_save(cluster: &mut LabCluster, open: Open<Lab>) -> Result<(), OpError> {
     const LEFT: &str = "No changes were made.";
-    let now = Timestamp::now();
-    let seed = lab_records.open.as_ref().map_or(now.as_millisecond().unsigned_abs() % 1_000_000, |open| open.seed);
-    opened.check_vms(Command::StartLab, &opened.vms.power().await?)?;
-    let check_targets = async {
-        let context = drill_context(env, opened).await?;
-        choose_targets(&context, lab, seed).await.map(drop)
+    let snapshot = open.snapshot();
+    if cluster.dir().load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| *known == snapshot) {
+        return Err(OpError::usage(format!("snapshot {snapshot} already exists, but {} is not open", open.title()))
+            .hint(format!("ktcw-vm snapshot delete {snapshot} -c {}", cluster.dir().name())));
+    }
+    cluster.locked.check_vms(Command::StartLab, &cluster.locked.vms.power().await?)?;
+    let checking = async {
+        cluster.env().status("waiting until the cluster is healthy");
+        let context = cluster.context()?;
+        context.settle().await?;
+        choose_targets(&context, &open).await?;
+        if open.baseline.has_shop { installation::ensure_has_room(&context.kube.fresh, &context.plan).await } else { Ok(()) }
     };
-    or_interrupted(&opened.stop, LEFT, check_targets).await?.map_err(|error| error.left(LEFT))?;
-    if lab_records.open.is_none() {
-        lab_records.open = Some(Open {
-            lab: lab.clone(),
-            phase: Phase::Saving,
-            seed,
-            hit: Vec::new(),
-            begun: now,
-            hints: 0,
-            looks: 0,
-            best: 0,
-            solved: None,
-        });
-        opened.session.dir.save_labs(&opened.lock, lab_records)?;
-    }
-    let note = Some(format!("before lab {}", lab.name));
-    let args = SaveRequest { name: snapshot_of(lab)?, note, keeper: Keeper::Program, checks: Checks::MustPass };
-    save_opened(opened, &args).await
+    or_interrupted(&cluster.locked.stop, LEFT, checking).await?.map_err(|error| error.left(LEFT))?;
+    cluster.update_records(|records| {
+        records.incidents = records.incidents.max(open.incident.unwrap_or_default());
+        records.open = Some(open);
+    })?;
+    save_baseline(cluster).await
 }
 
-/// Handles a failed save. Closes the lab if no snapshot exists. Otherwise the lab stays open in its phase, so that the next start can
-/// continue: the snapshot may be complete if only resuming the VMs failed.
-fn after_failed_save(dir: &ClusterDir, lock: &Lock, lab_records: &mut LabRecords<Lab>, error: OpError) -> OpError {
-    let Some(Open { lab, .. }) = &lab_records.open else { return error };
-    let name = &lab.name;
-    let snapshot = lab.snapshot();
-    let cluster = dir.name();
+/// Installs the shop, notes what `verify` already finds, and saves the snapshot.
+async fn save_baseline(cluster: &mut LabCluster) -> Result<(), OpError> {
+    let saving = async {
+        let known_problems = or_interrupted(&cluster.locked.stop, "", Box::pin(prepare(cluster))).await??;
+        // `verify` has just run. But its result must pass the checks of a snapshot, which say why it does not.
+        let checks = if known_problems.is_empty() { Checks::Skip } else { Checks::MustPass };
+        cluster.update(|open| open.baseline.known_problems = known_problems)?;
+        let open = cluster.open()?;
+        cluster.save_snapshot(&open.snapshot(), format!("before {}", open.title()), checks).await
+    };
+    match saving.await {
+        Ok(saved) => {
+            cluster.env().status(&saved.line());
+            Ok(())
+        }
+        Err(error) => Err(after_failed_save(cluster, error).await),
+    }
+}
+
+/// Returns the IDs of the problems that the cluster has without any fault.
+async fn prepare(cluster: &LabCluster) -> Result<Vec<String>, OpError> {
+    let session = cluster.session();
+    let guests = session.guests()?;
+    let runner = cluster.runner(&*guests)?;
+    if cluster.open()?.baseline.has_shop {
+        cluster.env().status("opening the shop");
+        installation::install(&session.api()?, &session.plan).await?;
+    }
+    cluster.env().status("verifying");
+    let mut audit = harm::audit(session, &runner).await?;
+    // A problem that goes away by itself must not excuse the same one later.
+    if !audit.problems.is_empty() {
+        await_healthy(&session.plan, &session.keyring, &*guests, Since::default(), &Events::discard()).await?;
+        audit = harm::audit(session, &runner).await?;
+    }
+    Ok(audit.problems.into_iter().map(|problem| problem.id).collect())
+}
+
+/// Closes the lab if nothing of it is left. Otherwise the lab stays open in its phase, so that the next start can continue: the snapshot
+/// may be complete if only resuming the VMs failed.
+async fn after_failed_save(cluster: &mut LabCluster, error: OpError) -> OpError {
+    let Ok(open) = cluster.open().cloned() else { return error };
     // If the snapshots cannot be listed, assume that it exists.
-    if dir.load_snapshots::<SnapshotRecord>().map_or(true, |all| all.iter().any(|(known, _)| *known == snapshot)) {
-        let left = error.left.as_ref().map_or_else(String::new, |left| format!("{left} "));
-        return error.left(format!("{left}Lab {name} is open.")).hint(format!(
-            "ktcw-vm lab start {name} -c {cluster} resumes the VMs and continues; ktcw-vm lab reset -c {cluster} resumes them and \
-             closes the lab"
-        ));
+    let has_snapshot = cluster
+        .dir()
+        .load_snapshots::<SnapshotRecord>()
+        .map_or(true, |all| all.iter().any(|(known, _)| *known == open.snapshot()));
+    if has_snapshot || reset::remove_shop(cluster).await.is_err() {
+        let left = error.left.clone().unwrap_or_default();
+        return with_way_on(error.left(format!("{left} The lab is open, with no faults yet.").trim_start()), cluster);
     }
-    lab_records.open = None;
-    match dir.save_labs(lock, lab_records) {
-        Ok(()) => error,
-        Err(error) => error.into(),
-    }
+    cluster.update_records(|records| records.open = None).err().unwrap_or(error)
 }
 
-/// What a failed start left behind.
-fn failed_start_leftovers(phase: Phase, lab: &Lab) -> String {
-    match phase {
-        Phase::Saving => {
-            format!("Lab {} is open, with no faults injected yet; its snapshot is {}.", lab.name, lab.snapshot())
+/// Adds the commands that continue or undo a start that has failed.
+fn with_way_on(error: OpError, cluster: &LabCluster) -> OpError {
+    let Ok(open) = cluster.open() else { return error };
+    error.hint(Refused::StartInterrupted(open.title()).hint(cluster.dir().name().as_str()))
+}
+
+/// Opens the shop on a cluster in its baseline, and injects the faults, or leaves that to the background process.
+async fn strike(mut cluster: LabCluster, ended: Option<Ended>) -> Result<Started, OpError> {
+    cluster.update(|open| open.phase = Phase::Breaking)?;
+    let stop = cluster.locked.stop.clone();
+    let page =
+        or_interrupted(&stop, "", Box::pin(open_shop_and_inject(&mut cluster))).await.and_then(|page| page).map_err(|error| {
+            let snapshot = cluster.open().map(Open::snapshot).unwrap_or_default();
+            with_way_on(
+                error.left(format!("Some faults may be injected; snapshot {snapshot} has the healthy cluster.")),
+                &cluster,
+            )
+        })?;
+    let open = cluster.open()?.clone();
+    Ok(Started { session: cluster.locked.session, open, page, ended })
+}
+
+/// Returns what the shop's alert says.
+async fn open_shop_and_inject(cluster: &mut LabCluster) -> Result<Option<String>, OpError> {
+    let storefront = cluster.open()?.baseline.has_shop.then(|| Storefront::of(&cluster.session().plan));
+    // After a save or a restore, the members must reconnect, and the leader may have changed.
+    let context = cluster.context()?;
+    let first_orders = async {
+        match &storefront {
+            Some(storefront) => customers::open_shop(storefront).await,
+            None => Ok(Default::default()),
         }
-        _ => format!("Some faults are injected; snapshot {} has the healthy cluster.", lab.snapshot()),
+    };
+    let ((), orders) = tokio::try_join!(context.settle(), first_orders)?;
+    let post = cluster.dismiss_attendant().await?;
+    cluster.dir().save_lab_log(&post, &Logbook { orders, ..Logbook::default() })?;
+    drop(post);
+
+    if cluster.open()?.delay.is_some() {
+        cluster.update(|open| {
+            open.phase = Phase::Waiting;
+            open.begun = Timestamp::now();
+        })?;
+        return cluster.call_attendant().map(|()| None);
     }
-}
-
-/// Cleans up after an interrupted save: resumes paused VMs, syncs their clocks, and removes incomplete snapshots. Returns whether the
-/// lab's snapshot is complete.
-pub(crate) async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
-    let (journal, history) = opened.journal("lab")?;
-    let is_clock_sync_pending = !power::pending_clock_sync(&history).is_empty();
-    let power = opened.vms.power().await?;
-    let mut paused = opened.vms.nodes(None);
-    paused.retain(|node| matches!(power.get(&node.name), Some(DomainState::Paused | DomainState::PausedIoError)));
-    if !paused.is_empty() || is_clock_sync_pending {
-        let env = &opened.session.env;
-        env.status("a save was interrupted; resuming the VMs");
-        journal.begin(ClusterStep::Clocks, None)?;
-        let (resumed, _) = opened.vms.resume(paused).await?;
-        let names = power::nodes_to_sync(is_clock_sync_pending, &resumed, &opened.vms.power().await?);
-        let guests = opened.session.guests()?;
-        let clocks = power::sync_clocks(&opened.session.plan, &*guests, Timestamp::now, &names, Memory::Restored).await;
-        if clocks.iter().all(|(_, shift)| shift.is_ok()) {
-            journal.done(ClusterStep::Clocks, None)?;
-            power::mark_clocks_synced(&journal, &history)?;
-        }
-    }
-    let on_progress = |text: &str| opened.session.env.status(text);
-    remove_incomplete(&context(opened, &journal, &on_progress)).await?;
-    has_snapshot(opened, lab)
-}
-
-/// Whether the lab's snapshot exists and is complete.
-pub(crate) fn has_snapshot(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
-    let name = snapshot_of(lab)?;
-    let records = opened.session.dir.load_snapshots::<SnapshotRecord>()?;
-    Ok(records
-        .iter()
-        .any(|(known, record)| known == name.as_str() && record.as_ref().is_ok_and(|record| record.state == State::Complete)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::catalogue::labs;
-    use ktcw_engine::samples::with_open_lab;
-
-    fn of(name: &str) -> Lab {
-        labs(None).expect("built in").into_iter().find(|lab| lab.name == name).expect("there")
-    }
-
-    /// Otherwise the next start would be refused because the snapshot exists.
-    #[test]
-    fn a_lab_stays_open_if_its_snapshot_was_saved_but_the_vms_did_not_resume() {
-        let place = tempfile::tempdir().expect("a directory");
-        let (dir, lock) = with_open_lab(place.path());
-        let mut saving = records::tests::of_first_lab();
-        let open = saving.open.as_mut().expect("open");
-        open.phase = Phase::Saving;
-        let name = open.lab.name.clone();
-        let snapshot = open.lab.snapshot();
-        dir.save_labs(&lock, &saving).expect("saved");
-        let failed = || OpError::failed("a VM did not resume").left("VMs may be paused.");
-
-        dir.save_snapshot(&lock, &snapshot, &"a record").expect("saved");
-        let message = after_failed_save(&dir, &lock, &mut saving, failed());
-        insta::assert_snapshot!(message.left.expect("the lab is open"));
-        assert!(message.hint.is_some_and(|hint| hint.starts_with(&format!("ktcw-vm lab start {name} -c ktcw"))));
-        assert_eq!(records::load(&dir).expect("readable").may_start(&name), Ok(StartFrom::Saving));
-
-        dir.remove_snapshot(&lock, &snapshot).expect("removed");
-        let message = after_failed_save(&dir, &lock, &mut saving, failed());
-        assert_eq!((message.left.as_deref(), message.hint), (Some("VMs may be paused."), None));
-        assert_eq!(records::load(&dir).expect("readable").may_start(&name), Ok(StartFrom::Fresh));
-    }
-
-    #[test]
-    fn errors_mention_faults_only_after_the_injection_began() {
-        let lab = of("nospace");
-        insta::assert_snapshot!(
-            [Phase::Saving, Phase::Breaking, Phase::Open].map(|phase| failed_start_leftovers(phase, &lab)).join("\n")
-        );
-    }
+    cluster.call_attendant()?;
+    inject_faults(cluster, &context).await?;
+    Ok(match storefront {
+        Some(storefront) => storefront.sample().await.alert(),
+        None => None,
+    })
 }

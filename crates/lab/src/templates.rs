@@ -27,6 +27,7 @@ impl<'a> Placeholders<'a> {
             RunOn::Members => self.plan.controllers().collect(),
             RunOn::ControlPlanes => self.plan.control_planes().collect(),
             RunOn::Workers => self.plan.workers().collect(),
+            RunOn::Everywhere => self.plan.nodes.iter().collect(),
         }
     }
 
@@ -137,7 +138,7 @@ mod tests {
     use ktcw_model::plan::{Accel, samples};
 
     fn step(run: &str, each: Option<RunOn>) -> Solved {
-        Solved { why: "why".to_owned(), run: vec![run.to_owned()], each }
+        Solved { why: "why".to_owned(), run: vec![run.to_owned()], each, variant: None }
     }
 
     #[test]

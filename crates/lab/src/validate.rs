@@ -1,10 +1,11 @@
 //! Finds the mistakes in a lab file that parsing does not find.
 
-use crate::format::{Lab, LabFault, Needs, RunOn, Solved};
+use crate::format::{Lab, LabFault, Needs, RunOn, ShopUse, Solved, Trial};
+use ktcw_fault::active::is_etcd_procedure;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::plan::certs::certs_stored_on;
-use ktcw_model::spec::Role;
+use ktcw_model::spec::{NodeName, Role};
 use ktcw_model::suggest::nearest;
 use std::ops::RangeInclusive;
 
@@ -29,6 +30,13 @@ pub(crate) fn problems(lab: &Lab) -> Vec<String> {
     for (number, fault) in (1..).zip(&lab.faults) {
         problems.extend(fault_problems(lab, fault).into_iter().map(|problem| format!("fault {number}: {problem}")));
     }
+    for (number, trial) in (1..).zip(&lab.trials) {
+        problems.extend(trial_problems(lab, trial).into_iter().map(|problem| format!("trial {number}: {problem}")));
+    }
+    problems.extend(variant_problems(lab));
+    if let Some(cheat) = lab.solved_by.iter().find(|cheat| cheat.needs_shop()) {
+        problems.push(format!("solved_by: a lab is never solved by {cheat}; accepted: wait, up and restart"));
+    }
     problems
 }
 
@@ -52,6 +60,9 @@ fn range_problems(lab: &Lab) -> Vec<String> {
         problems.extend(out_of_range(&format!("check {number}: points"), check.points, 1..=100));
         problems.extend(out_of_range(&format!("check {number}: seconds"), check.seconds, SCRIPT_SECONDS));
     }
+    for (number, cleanup) in (1..).zip(&lab.cleanups) {
+        problems.extend(out_of_range(&format!("cleanup {number}: seconds"), cleanup.seconds, SCRIPT_SECONDS));
+    }
     problems
 }
 
@@ -66,14 +77,22 @@ fn empty_text_problems(lab: &Lab) -> Vec<String> {
     texts.extend((1..).zip(&lab.solution).map(|(number, step)| (format!("solution {number}: why"), &step.why)));
     texts.extend((1..).zip(&lab.checks).map(|(number, check)| (format!("check {number}: run"), &check.run)));
     texts.extend((1..).zip(&lab.checks).map(|(number, check)| (format!("check {number}: what"), &check.what)));
+    for (number, check) in (1..).zip(&lab.checks) {
+        texts.extend(check.symptom.iter().map(|symptom| (format!("check {number}: symptom"), symptom)));
+    }
+    texts.extend((1..).zip(&lab.trials).map(|(number, trial)| (format!("trial {number}: what"), &trial.what)));
     let empty = texts.into_iter().filter(|(_, text)| text.trim().is_empty());
     empty.map(|(field, _)| format!("{field}: must not be empty")).collect()
 }
 
-/// A lab needs at least one hint, one fault, one check, and one command in its solution.
+/// A lab needs at least one hint, one fault, one check, and one command in its solution. A trial can stand for the fault and the check.
 fn missing_part_problems(lab: &Lab) -> Vec<String> {
     let mut problems = Vec::new();
-    for (list, length) in [("hints", lab.hints.len()), ("fault", lab.faults.len()), ("check", lab.checks.len())] {
+    for (list, length) in [
+        ("hints", lab.hints.len()),
+        ("fault", lab.faults.len() + lab.trials.len()),
+        ("check", lab.checks.len() + lab.trials.len()),
+    ] {
         if length == 0 {
             problems.push(format!("{list}: missing; accepted: one or more"));
         }
@@ -82,6 +101,60 @@ fn missing_part_problems(lab: &Lab) -> Vec<String> {
         problems.push("solution: has no command".to_owned());
     }
     problems
+}
+
+/// Checks that every variant exists and is a whole lab.
+fn variant_problems(lab: &Lab) -> Vec<String> {
+    let of_faults = (1..).zip(&lab.faults).map(|(number, fault)| (format!("fault {number}"), &fault.variant));
+    let of_checks = (1..).zip(&lab.checks).map(|(number, check)| (format!("check {number}"), &check.variant));
+    let of_steps = (1..).zip(&lab.solution).map(|(number, step)| (format!("solution {number}"), &step.variant));
+    let mut problems = Vec::new();
+    for (part, variant) in of_faults.chain(of_checks).chain(of_steps) {
+        if let Some(unknown) = variant.as_ref().filter(|name| !lab.variants.contains_key(*name)) {
+            problems.push(format!("{part}: variant: {unknown:?} is not in variants"));
+        }
+    }
+    for name in lab.variants.keys().filter(|_| missing_part_problems(lab).is_empty()) {
+        let missing = missing_part_problems(&lab.in_variant(Some(name)));
+        problems.extend(missing.into_iter().map(|problem| format!("variant {name}: {problem}")));
+    }
+    problems
+}
+
+/// Checks that a trial is a fault which `fault inject` could prove, and that something can show whether it was survived.
+fn trial_problems(lab: &Lab, trial: &Trial) -> Vec<String> {
+    let mut problems = trial.fault.problems(&trial.target);
+    problems.extend(out_of_range("recover", trial.recover, 1..=900));
+    problems.extend(out_of_range("points", trial.points, 1..=100));
+    if is_etcd_procedure(&trial.fault) {
+        problems.push("fault: this is a procedure on etcd that only a drill can prove".to_owned());
+    }
+    if trial.target.needs_drill() || trial.target.is_host() {
+        problems.push(format!("target: only drills can target {}", trial.target.as_str()));
+    }
+    if trial.each && !trial.fault.problems(&FaultTarget::Node(NodeName::worker(0))).is_empty() && !trial.target.is_members() {
+        problems.push("each: this fault does not hit single nodes".to_owned());
+    }
+    let has_limits = trial.lasts || trial.max_outage.is_some() || trial.max_failures.is_some();
+    if (has_limits || trial.target.needs_pods() || lab.checks.is_empty()) && lab.shop != Some(ShopUse::Required) {
+        problems.push("only the shop can show whether this is survived; add shop = \"required\"".to_owned());
+    }
+    problems
+}
+
+/// The variables that every script has, and those that bash and the tools need.
+const RESERVED_PREFIXES: [&str; 8] = ["HIT", "OTHERS", "MEMBERS", "CONTROL_PLANES", "WORKERS", "KTCW_", "ETCDCTL_", "BASH"];
+const RESERVED_NAMES: [&str; 11] =
+    ["CLUSTER", "NODE", "IP", "VIP", "API_SERVICE", "NOW", "PATH", "HOME", "IFS", "UID", "KUBECONFIG"];
+
+fn variable_problem(name: &str) -> Option<String> {
+    let is_valid = name.starts_with(|c: char| c.is_ascii_uppercase())
+        && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
+    if !is_valid {
+        return Some(format!("remember: {name:?}; accepted: A-Z, 0-9 and '_', beginning with a letter"));
+    }
+    let is_taken = RESERVED_NAMES.contains(&name) || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    is_taken.then(|| format!("remember: scripts need {name} for something else"))
 }
 
 /// Checks that labs support the target, and that the smallest allowed cluster has the nodes that get the faults.
@@ -192,6 +265,13 @@ fn fault_problems(lab: &Lab, step: &LabFault) -> Vec<String> {
     }
     if step.run.is_none() && step.on != RunOn::Here {
         return vec!["on: not allowed with drill and expire, which always apply to the targets".to_owned()];
+    }
+    if let Some(name) = &step.remember {
+        let problem =
+            if step.run.is_some() { variable_problem(name) } else { Some("remember: only a script has an output".to_owned()) };
+        if let Some(problem) = problem {
+            return vec![problem];
+        }
     }
     if let Some(certificate) = &step.expire {
         return certificate_problem(lab, certificate).into_iter().collect();

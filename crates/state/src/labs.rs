@@ -2,10 +2,29 @@
 
 use super::checked_json::{FORMAT, parse_json, read_json, write_json};
 use super::cluster::ClusterDir;
+use super::files::SECRET;
 use super::{Lock, StoreError};
+use crate::io_error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::ErrorKind;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+
+const LOG: &str = "lab-log.json";
+
+/// The right to write the log of the open lab. It is separate from the cluster's lock, because a background process keeps it for as
+/// long as the lab is open.
+#[derive(Debug)]
+pub struct LabPost(File);
+
+impl Drop for LabPost {
+    /// Unlocks explicitly, for the same reason as [`Lock`].
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
 
 #[derive(Serialize, Deserialize)]
 struct ProgressFile<T> {
@@ -31,6 +50,37 @@ impl ClusterDir {
     pub fn save_labs<T: Serialize>(&self, lock: &Lock, labs: &T) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         write_json(&self.path().join("labs.json"), &ProgressFile { format: FORMAT, kept: labs })
+    }
+
+    /// What has happened in the open lab; `None` if nothing is recorded.
+    pub fn load_lab_log<T: DeserializeOwned>(&self) -> Result<Option<T>, StoreError> {
+        Ok(read_json::<ProgressFile<T>>(&self.path().join(LOG))?.map(|file| file.kept))
+    }
+
+    /// Replaces what has happened in the open lab. Only the holder of the [`LabPost`] may.
+    pub fn save_lab_log<T: Serialize>(&self, _post: &LabPost, log: &T) -> Result<(), StoreError> {
+        write_json(&self.path().join(LOG), &ProgressFile { format: FORMAT, kept: log })
+    }
+
+    /// Deletes what has happened in a lab that has ended.
+    pub fn remove_lab_log(&self, _post: &LabPost) -> Result<(), StoreError> {
+        let path = self.path().join(LOG);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("delete", &path, error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes the right to write the lab's log. Returns `None` if another process has it.
+    pub fn take_lab_post(&self) -> Result<Option<LabPost>, StoreError> {
+        let path = self.path().join("lab-log.lock");
+        let opened = OpenOptions::new().create(true).write(true).truncate(false).mode(SECRET).open(&path);
+        let file = opened.map_err(|error| io_error("open", &path, error))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(LabPost(file))),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(io_error("lock", &path, error)),
+        }
     }
 
     /// The progress of the tour; `None` if it was never started.

@@ -5,12 +5,16 @@ use super::fork::ForkArgs;
 use super::install::InstallArgs;
 use super::output::Output;
 use super::values::{count, duration, number, tour_step};
+use super::values::{delay, one_of};
+use clap::ArgGroup;
 use clap::{Args, Subcommand};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_explore::search::Shard;
 use ktcw_explore::sweep::faults::fault_names;
 use ktcw_fault::kinds::PRESETS;
+use ktcw_lab::format::{Level, Topic};
 use std::ffi::OsString;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -349,17 +353,27 @@ pub(crate) enum LabCommand {
     #[command(alias = "ls")]
     List(LabList),
     /// Save the cluster, then break it
-    Start(LabName),
+    #[command(group(ArgGroup::new("which").required(true).args(["name", "random"])))]
+    Start(LabChoice),
     /// Check your solution (exit code 3 until the lab is solved)
     Check,
     /// Show the next hint
     Hint,
     /// Restore the cluster and close the lab
     Reset(LabReset),
-    /// Show the open lab
-    Status,
-    /// Show the solution
+    /// Restore the cluster, and inject the same fault again
+    Retry,
+    /// End the lab, and start another one [default: a random incident]
+    Next(LabChoice),
+    /// Show the open lab, and how the shop is doing
+    Status(LabStatus),
+    /// Give up, and show the solution
     Solution(LabSolution),
+    /// Prove that labs are solved by their solutions, and by no cheat
+    Test(LabTest),
+    /// Play the shop's customers in the background
+    #[command(hide = true)]
+    Attend,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -370,9 +384,39 @@ pub(crate) struct LabList {
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct LabName {
-    /// Lab name
-    pub name: String,
+pub(crate) struct LabChoice {
+    /// Lab name, or a lab's file
+    #[arg(conflicts_with_all = ["random", "level", "topic"])]
+    pub name: Option<String>,
+    /// Draw an unsolved lab, and hide its name until it is solved
+    #[arg(long)]
+    pub random: bool,
+    /// Draw only labs of this level
+    #[arg(long, value_parser = one_of::<Level>())]
+    pub level: Option<Level>,
+    /// Draw only labs about this topic
+    #[arg(long, value_parser = one_of::<Topic>())]
+    pub topic: Option<Topic>,
+    /// Decides the lab, its variant, its nodes and its moment [default: random]
+    #[arg(long, value_name = "N")]
+    pub seed: Option<u64>,
+    /// Let the fault come at an unknown moment, such as 5m-20m
+    #[arg(long = "in", value_name = "FROM-TO", value_parser = delay)]
+    pub delay: Option<RangeInclusive<Duration>>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct LabStatus {
+    /// Wait for the alert of a lab that was started with --in
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct LabTest {
+    /// Lab names, files of labs, or `all`
+    #[arg(required = true, value_name = "LAB")]
+    pub names: Vec<String>,
 }
 
 #[derive(Debug, Clone, Args)]

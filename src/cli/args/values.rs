@@ -41,6 +41,22 @@ pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
         .ok_or("accepted: a time such as 90s, 30m or 2h")
 }
 
+/// A time, or a range of times, of at most a day.
+pub(crate) fn delay(text: &str) -> Result<RangeInclusive<Duration>, &'static str> {
+    const ACCEPTED: &str = "accepted: a time or a range of up to 24h, such as 10m or 5m-20m";
+    let (from, to) = text.split_once(['-', '–']).unwrap_or((text, text));
+    let (from, to) = duration(from.trim()).ok().zip(duration(to.trim()).ok()).ok_or(ACCEPTED)?;
+    if from <= to && to <= Duration::from_hours(24) { Ok(from..=to) } else { Err(ACCEPTED) }
+}
+
+/// One of the variants of an enum, which the help lists.
+pub(crate) fn one_of<T>() -> impl TypedValueParser<Value = T>
+where
+    T: strum::VariantNames + std::str::FromStr<Err = strum::ParseError> + Clone + Send + Sync + 'static,
+{
+    clap::builder::PossibleValuesParser::new(T::VARIANTS).try_map(|name| name.parse())
+}
+
 pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| "use an IP address and a port, e.g. 127.0.0.1:6443 or [::1]:6443".to_owned())
 }

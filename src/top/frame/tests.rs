@@ -70,6 +70,7 @@ fn state() -> State {
         ]),
         held: BTreeMap::new(),
         open: vec![],
+        shop: None,
         quorum: Some(Headline::new(Some(quorum), Signs { api_answers: true, runs_pods: true })),
         etcd_problems: vec![],
         events: VecDeque::new(),

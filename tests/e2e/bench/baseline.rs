@@ -1,9 +1,10 @@
 //! Compares the program with that of another commit: `make compare COMMIT=…`. Each measurement gets a new cluster of 1 + 1.
 
 use super::judged;
-use crate::support::rig::{Finished, PROGRAM, ROOT, Rig, built_by, command, keep, step};
+use crate::support::rig::{Finished, PROGRAM, ROOT, Rig, built_by, command, eventually, keep, step};
 use serde_json::{Value, json};
 use std::path::Path;
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// The targets are relative to this commit, which did a control run before each drill. Against another one, nothing may get slower.
@@ -171,4 +172,27 @@ pub(crate) fn the_overhead_of_a_sweep_beside_another_commit() {
         "sweep-overhead",
         &[Pair { what: "overhead of a sweep".to_owned(), other: other.seconds, own: own.seconds, target: 0.6 }],
     );
+}
+
+/// The seconds from a solved lab to the alert of the same lab, with these commands.
+fn time_to_the_next_alert(program: &str, commands: &[&[&str]]) -> f64 {
+    let candidate = Candidate::create(program);
+    candidate.run(&["lab", "start", NEXT_LAB]).exits(0);
+    let solution = candidate.run(&["lab", "solution", "--commands"]).exits(0).out;
+    command("bash", &["-ec", &format!("ktcw-vm() {{ {program} \"$@\"; }}\n{solution}")]).exits(0);
+    eventually("the lab is solved", Duration::from_secs(300), || candidate.run(&["lab", "check"]).code == 0);
+    let seconds = commands.iter().map(|words| candidate.run(words).exits(0).took.as_secs_f64()).sum();
+    candidate.delete();
+    seconds
+}
+
+const NEXT_LAB: &str = "scheduler-kubeconfig";
+
+/// The other commit runs the two commands that `lab next` replaces, so the target holds against any commit.
+pub(crate) fn the_next_alert_beside_another_commit() {
+    let other_program = built_by("setup/baseline.sh", &other_commit());
+    let other = time_to_the_next_alert(&other_program, &[&["lab", "reset"], &["lab", "start", NEXT_LAB]]);
+    let own = time_to_the_next_alert(PROGRAM, &[&["lab", "next", NEXT_LAB]]);
+    let measured = json!({ "commit": other_commit(), "own_s": own, "other_s": other });
+    judged("next-alert", measured, &[("lab next / lab reset and lab start", own / other, 0.5, "")]);
 }

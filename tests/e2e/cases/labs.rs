@@ -1,94 +1,201 @@
-//! Solves each lab as a user would: starts it, checks it, runs the commands of its solution, checks it again, and resets it.
+//! Proves each lab with `lab test`, and plays incidents as a learner would.
 
 use crate::support::kernel_crashes::healthy;
-use crate::support::rig::{Finished, PROGRAM, Rig, command, eventually, step};
+use crate::support::rig::{Finished, Rig, command, curl, eventually, host_time, step};
 use ktcw_engine::Reason;
 use ktcw_model::step::{ClusterStep, NamedStep};
 use serde_json::Value;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a cluster may take to recover after the solution's commands have run.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// How long a cluster may take to recover after a repair.
+const PATIENCE: Duration = Duration::from_secs(180);
 
-fn score(ran: &Finished) -> (u64, u64) {
-    let result = ran.json();
-    let number = |pointer: &str| result.pointer(pointer).and_then(Value::as_u64).unwrap_or_else(|| panic!("{result}"));
-    (number("/score/got"), number("/score/of"))
+pub(crate) fn passes_its_test(rig: &Rig, name: &str) {
+    step(&rig.run(&["lab", "test", name]).exits(0).mentions(&format!("PASS  {name}")).err);
 }
 
-/// The checks that did not pass.
-fn missing(ran: &Finished) -> String {
-    let result = ran.json();
-    let open = result["score"]["checks"].as_array().into_iter().flatten().filter(|check| check["got"] != check["of"]);
-    open.map(|check| format!("{}: {}", check["what"], check["outcomes"])).collect::<Vec<_>>().join("\n")
+/// Writes a lab whose fault stops kube-proxy on the worker with `fault`, and whose solution is `solution`.
+fn own_lab(place: &tempfile::TempDir, name: &str, fault: &str, solution: &str) -> String {
+    let text = format!(
+        r#"name = "{name}"
+title = "a"
+story = "b"
+level = "beginner"
+minutes = 1
+needs = {{ workers = 1 }}
+hit = "worker"
+hints = ["c"]
+fault = [{{ does = "d", on = "hit", run = "{fault}" }}]
+check = [{{ what = "e", points = 1, on = "hit", run = "[ ! -e /root/broken ]" }}]
+solution = [{{ why = "f", run = ["ktcw-vm ssh {{hit}} -- '{solution}'"] }}]
+"#
+    );
+    let file = place.path().join(format!("{name}.toml"));
+    std::fs::write(&file, text).expect("written");
+    file.display().to_string()
 }
 
-/// The checks that already pass, except those that are meant to pass throughout.
-fn already_passing(ran: &Finished) -> Vec<String> {
-    let result = ran.json();
-    let checks = result["score"]["checks"].as_array().into_iter().flatten();
-    let green = checks.filter(|check| check["got"] == check["of"] && check["stays"] == false);
-    green.map(|check| format!("{}: {}", check["what"], check["outcomes"])).collect()
-}
-
-/// Runs the commands of the open lab's solution in one shell, which exits at the first failure.
-fn run_solution(rig: &Rig) -> Finished {
-    let commands = rig.run(&["lab", "solution", "--commands"]).exits(0).out;
+/// The built-in labs are the healthy twins.
+pub(crate) fn lab_test_finds_each_kind_of_bad_lab(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
-    let bin = std::path::Path::new(PROGRAM).parent().expect("a directory").display().to_string();
-    let script = format!("set -ex\nexport PATH={bin}:$PATH\ncd {}\n{commands}", place.path().display());
-    let limit = (300 * rig.dilation()).to_string();
-    let ran = command("timeout", &[&limit, "bash", "-c", &script]).exits(0);
-    let left = std::fs::read_dir(place.path()).expect("the working directory").count();
-    assert_eq!(left, 0, "a solution leaves no file behind");
-    ran
+    let heals = "touch /root/broken; systemd-run --on-active 15 --timer-property AccuracySec=1 rm -f /root/broken";
+    let files = [
+        own_lab(&place, "harmless", "true", "true"),
+        own_lab(&place, "untidy", "touch /root/broken", "mv /root/broken /root/broken.old"),
+        own_lab(&place, "heals", heals, "rm /root/broken"),
+    ];
+    let ran = rig.run(&["lab", "test", &files[0], &files[1], &files[2]]).exits(3);
+    let ran = ran.mentions("harmless: it is solved before anything is done").mentions("/root/broken.old was created");
+    ran.mentions("heals: the cheat \"wait\" solves it");
+    assert_eq!(rig.run_json(&["lab", "status"]).exits(0).json(), serde_json::json!({ "open": null, "done": {} }));
+
+    step("lab retry reads the edited file");
+    rig.run(&["lab", "start", &files[0]]).exits(0);
+    own_lab(&place, "harmless", "touch /root/broken", "rm /root/broken");
+    rig.run(&["lab", "retry"]).exits(0);
+    rig.run(&["lab", "check"]).exits(3);
+    rig.run(&["lab", "reset"]).exits(0);
 }
 
-pub(crate) fn is_solved_by_its_solution(rig: &Rig, name: &str) {
-    eventually("the cluster is healthy before the lab", PATIENCE, || rig.not_passing().0 == 0);
-    let started = rig.run(&["lab", "start", name, "--format", "json"]).exits(0);
-    assert_eq!(started.json()["snapshot"], format!("lab-{name}"));
-    rig.refuses(&["lab", "start", name], Reason::LabOpen).exits(1).mentions("lab reset");
-    assert_eq!(rig.run_json(&["lab", "hint"]).exits(0).json()["number"], 1);
-    rig.run(&["lab", "status"]).exits(0).mentions(name);
-    let status = rig.run_json(&["lab", "status"]).exits(0).json();
-    assert!(status["open"]["hints"] == 1 && status["open"]["looks"] == 0, "{status}");
-    let before = rig.run(&["lab", "check", "--format", "json"]).exits(3);
-    let (got, of) = score(&before);
-    assert!(got < of, "{got} of {of} before anything is done");
-    assert_eq!(already_passing(&before), Vec::<String>::new(), "checks of lab {name} that pass with nothing done");
-    step(&format!("   broken: {got} of {of} points\n{}", missing(&before)));
-    let begun = Instant::now();
-    run_solution(rig);
-    let mut last = String::new();
-    let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        eventually("the lab check awards all points", PATIENCE, || {
-            let ran = rig.run(&["lab", "check", "--format", "json"]);
-            last = missing(&ran);
-            ran.code == 0
-        })
-    }));
-    assert!(done.is_ok(), "lab {name} still fails after its solution ran:\n{last}");
-    let took = begun.elapsed();
-    assert_eq!(rig.run_json(&["lab", "check"]).exits(0).json()["hints"], 1);
-    let reset = rig.run_json(&["lab", "reset"]).exits(0);
-    assert_eq!(reset.json()["restored"], true);
-    rig.run(&["snapshot", "list"]).exits(0);
-    let kept = rig.run(&["snapshot", "list", "-o", "json"]).exits(0).out;
-    assert!(!kept.contains(&format!("lab-{name}")), "{kept}");
-    rig.refuses(&["lab", "check"], Reason::NotFound).exits(2);
-    let labs = rig.run_json(&["lab", "list"]).exits(0).json();
-    let done = &labs.as_array().expect("labs").iter().find(|lab| lab["name"] == name).expect("the lab")["done"];
-    assert!(done["solved"] == true && done["hints"] == 1, "{done}");
-    // The VMs' clocks have jumped: a controller that lost its lease as a result restarts ten seconds later.
-    healthy(rig);
-    let seconds = |time: Duration| time.as_secs_f64();
-    step(&format!(
-        "lab {name:22} start {:5.1} s · {got:2} of {of:2} points broken · solved and passing after {:5.1} s · reset and verified {:5.1} s",
-        seconds(started.took),
-        seconds(took),
-        seconds(reset.took)
-    ));
+/// Checks until the lab is solved, and returns the grade.
+fn await_solved(rig: &Rig) -> Value {
+    let mut last = Value::Null;
+    eventually("the lab is solved", PATIENCE, || {
+        last = rig.run_json(&["lab", "check"]).json();
+        last["score"]["done"] == true
+    });
+    last
+}
+
+/// Checks until this is the lab's symptom. No check may pass meanwhile.
+fn await_symptom(rig: &Rig, part: &str) {
+    eventually(part, PATIENCE, || rig.run(&["lab", "check"]).exits(3).out.contains(part));
+}
+
+/// Orders a sample with curl until `is_over`, and returns for how long that has failed, in cluster time.
+fn probe(url: &str, dilation: u64, is_over: &AtomicBool) -> f64 {
+    let began = Instant::now();
+    let mut results = Vec::new();
+    std::thread::scope(|scope| {
+        while !is_over.load(Ordering::Relaxed) && began.elapsed() < host_time(PATIENCE * 4) {
+            results.push((Instant::now(), scope.spawn(|| curl(2, &["--fail", url]).code == 0)));
+            std::thread::sleep(host_time(Duration::from_millis(500)));
+        }
+        let results: Vec<(Instant, bool)> = results.drain(..).map(|(sent, answer)| (sent, answer.join().expect("curl"))).collect();
+        let failed = results.windows(2).filter(|pair| !pair[0].1).map(|pair| (pair[1].0 - pair[0].0).as_secs_f64());
+        failed.sum::<f64>() / dilation as f64
+    })
+}
+
+fn assert_names_nothing(rig: &Rig, name: &str, started: &Finished) {
+    let views = ["lab status", "lab check", "snapshot list", "top --once", "status", "verify --no-workload", "doctor --running"];
+    let mut seen = format!("{}{}", started.out, started.err);
+    for view in views {
+        let ran = rig.run(&view.split(' ').collect::<Vec<_>>());
+        seen += &format!("{}{}", ran.out, ran.err);
+    }
+    seen += &rig.on_each(&rig.nodes(), "journalctl --no-pager; nft list ruleset; find /etc /run /var/tmp /root").concat();
+    seen += &rig.run(&["etcdctl", "get", "", "--prefix", "--keys-only"]).exits(0).out;
+    assert_eq!(seen.lines().find(|line| line.contains(name)), None);
+    command("grep", &["-r", name, &rig.dir().display().to_string()]).exits(1);
+}
+
+pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &Rig) {
+    step("the fault comes later, so that a probe sees all of it");
+    let started = rig.run(&["lab", "start", "--random", "--topic", "network", "--in", "8s-12s"]).exits(0).mentions("incident 1");
+    let url = started.out.split('\'').nth(1).expect("the shop's address");
+    rig.run(&["lab", "check"]).exits(3).mentions("no alert so far");
+    let is_over = AtomicBool::new(false);
+    let dilation = rig.dilation();
+    let (grade, probed) = std::thread::scope(|scope| {
+        let probing = scope.spawn(|| probe(url, dilation, &is_over));
+        rig.run(&["lab", "status", "--wait"]).exits(0).mentions("Some pods cannot reach");
+        await_symptom(rig, "100 % of the shop's orders fail");
+        rig.run(&["top", "--once"]).mentions("of the shop's orders have failed in the last minute");
+        assert_names_nothing(rig, "kube-proxy-rules", &started);
+        rig.run(&["lab", "hint"]).exits(0);
+        step("a repair that is not the lab's own");
+        let planned = rig.run(&["plan", "--show", "worker-0:/etc/containers/systemd/kube-proxy.container"]).exits(0).out;
+        rig.on("worker-0", &format!("cat >/etc/containers/systemd/kube-proxy.container <<'END'\n{planned}# mended\nEND"));
+        rig.on("worker-0", "systemctl daemon-reload && systemctl restart kube-proxy");
+        rig.kubectl("label namespace default mended=yes");
+        let grade = await_solved(rig);
+        is_over.store(true, Ordering::Relaxed);
+        (grade, probing.join().expect("the probe"))
+    });
+    let reported = grade["result"]["outage_ms"].as_f64().expect("an outage") / 1000.0;
+    step(&format!("the lab reports an outage of {reported:.1} s, and curl has seen {probed:.1} s"));
+    assert!(reported > 5.0 && (reported - probed).abs() <= 2.0);
+    assert!(grade["lab"] == "kube-proxy-rules" && grade["hints"] == 3 && grade["result"]["saw_solution"] == false, "{grade}");
+    assert!(grade["notes"].to_string().contains("kube-proxy.container differs from the plan"), "{grade}");
+    let debrief = std::fs::read_to_string(grade["debrief"].as_str().expect("a page")).expect("readable");
+    for change in ["worker-0: /etc/containers/systemd/kube-proxy.container was changed", "Namespace default"] {
+        assert!(debrief.contains(change), "{change}: {debrief}");
+    }
+    rig.run(&["lab", "reset", "--keep"]).exits(0);
+    assert_eq!(rig.kubectl("get namespaces,persistentvolumes -l ktcw-vm/lab -o name").trim(), "");
+    assert_eq!(rig.snapshots().len(), 1, "only the golden snapshot is left");
+}
+
+/// The cluster time that the open lab has counted.
+fn counted_seconds(rig: &Rig) -> f64 {
+    let log: Value = serde_json::from_slice(&std::fs::read(rig.dir().join("lab-log.json")).expect("a log")).expect("JSON");
+    log["kept"]["elapsed"].as_f64().expect("a time") / 1e6
+}
+
+pub(crate) fn a_repair_that_harms_or_loses_orders_is_never_solved(rig: &Rig) {
+    let on_controller = |line: &str| rig.on("controller-0", &format!("cd /etc/kubernetes && {line} && systemctl daemon-reload && systemctl restart kube-scheduler"));
+    rig.run(&["lab", "start", "scheduler-kubeconfig"]).exits(0).mentions("lab scheduler-kubeconfig");
+    let unsolved = rig.run(&["lab", "check"]).exits(3).mentions("new pods stay Pending");
+    step(&format!("the check of the broken cluster took {:.1} s", unsolved.took.as_secs_f64()));
+
+    step("the administrator's kubeconfig, as a copy and as an argument");
+    on_controller("cp scheduler.kubeconfig /root/old && cp admin.kubeconfig scheduler.kubeconfig");
+    await_symptom(rig, "under \"certificates\" on controller-0");
+    on_controller("cp /root/old scheduler.kubeconfig && sed -i s/scheduler.kubeconfig/admin.kubeconfig/ /etc/containers/systemd/kube-scheduler.container");
+    await_symptom(rig, "kube-scheduler on controller-0 has the rights of an administrator");
+
+    step("a pause does not count, and the customers come back after stop and start");
+    rig.run(&["lab", "retry"]).exits(0);
+    let before = counted_seconds(rig);
+    rig.run(&["pause"]).exits(0);
+    std::thread::sleep(host_time(Duration::from_secs(15)));
+    rig.run(&["resume"]).exits(0);
+    eventually("the customers order", PATIENCE, || rig.run(&["lab", "status"]).out.contains("the shop takes orders"));
+    assert!(counted_seconds(rig) - before < 10.0);
+    rig.run(&["stop"]).exits(0);
+    rig.run(&["start"]).exits(0).mentions("is open");
+    let after_start = counted_seconds(rig);
+    eventually("the customers order again", PATIENCE, || counted_seconds(rig) > after_start + 2.0);
+
+    step("the right repair, with and without the orders");
+    let solution = rig.run(&["lab", "solution", "--commands"]).exits(0).out;
+    let repair = solution.lines().filter_map(|line| Some(line.split_once("ssh controller-0 -- ")?.1));
+    repair.for_each(|line| drop(rig.on("controller-0", &format!("eval {line}"))));
+    rig.on("worker-0", "cd /var/lib/volumes/*orders-0 && mv orders /root/orders");
+    await_symptom(rig, "the shop no longer has");
+    rig.on("worker-0", "cd /var/lib/volumes/*orders-0 && cat /root/orders >>orders && chown 65534 orders");
+    let grade = await_solved(rig);
+    assert!(grade["result"]["saw_solution"] == true && grade["result"]["retries"] == 1, "{grade}");
+
+    let next = rig.run_json(&["lab", "next", "--level", "beginner"]).exits(0).json();
+    assert!(next["lab"].is_null() && next["ended"]["solved"] == true, "{next}");
+    rig.run(&["lab", "reset"]).exits(0).mentions("was the lab");
+    assert_eq!(rig.kubectl("get namespaces -l ktcw-vm/lab -o name").trim(), "");
+}
+
+pub(crate) fn a_failed_or_killed_trial_costs_the_learner_nothing(rig: &Rig) {
+    rig.run(&["lab", "start", "unit-not-enabled"]).exits(0);
+    rig.on("controller-0", "systemctl start keepalived && echo mine >/run/my-work");
+    rig.on("worker-0", "systemctl start kubelet");
+    eventually("the API answers", PATIENCE, || rig.run(&["kubectl", "get", "nodes"]).code == 0);
+    rig.killed_at(&["lab", "check"], "trial: a power cut");
+    rig.refuses(&["lab", "reset", "--keep"], Reason::Unfinished).mentions("lab check");
+    await_symptom(rig, "after a power cut: orders still failed");
+    assert_eq!(rig.on("controller-0", "cat /run/my-work").trim(), "mine");
+    assert_eq!(rig.snapshots().len(), 2, "those of the lab and of up");
+    rig.run(&["lab", "reset"]).exits(0);
 }
 
 pub(crate) fn a_killed_lab_start_or_reset_can_be_repeated(rig: &Rig) {

@@ -21,7 +21,7 @@ pub(super) fn parts() -> Vec<Part> {
     let parts = [
         ("commands", commands()),
         ("smoke", smoke()),
-        ("labs", lab_catalogue::labs(None).expect("valid labs").into_iter().map(lab).collect()),
+        ("labs", incidents().into_iter().chain(lab_catalogue::labs(None).expect("valid labs").into_iter().map(lab)).collect()),
         ("drills", built_in().expect("a valid catalogue").into_iter().map(drill).collect()),
         ("etcd", etcd()),
         ("inside", inside()),
@@ -141,17 +141,22 @@ fn smallest(members: u8, workers: u8) -> &'static Shape {
     }
 }
 
-fn lab(Lab { name, needs, .. }: Lab) -> Test {
-    let shape = smallest(needs.members, needs.workers);
-    let minutes = if shape == ETCD { 9.0 } else { 5.0 };
-    named(format!("lab::{name}"), shape, minutes, move |rig| labs::is_solved_by_its_solution(rig, &name)).proves(&[
-        "lab start",
-        "lab status",
-        "lab hint",
-        "lab check",
-        "lab solution",
-        "lab reset",
-    ])
+fn incidents() -> Vec<Test> {
+    vec![
+        on(PAIR, 8.0, labs::a_blind_incident_names_nothing_and_reports_the_true_outage).proves(&["lab start", "lab status", "lab hint", "lab check"]),
+        on(PAIR, 15.0, labs::a_repair_that_harms_or_loses_orders_is_never_solved).proves(&["lab retry", "lab solution", "lab next", "lab reset"]),
+        on(PAIR, 15.0, labs::a_failed_or_killed_trial_costs_the_learner_nothing),
+        on(PAIR, 10.0, labs::lab_test_finds_each_kind_of_bad_lab),
+    ]
+}
+
+fn lab(lab: Lab) -> Test {
+    // The shape with two workers needs add-ons that take long to build.
+    let workers = if lab.needs.workers == 2 { 3 } else { lab.needs.workers };
+    let shape = smallest(lab.needs.members, workers);
+    let minutes_of_variant = if shape == PAIR { 12.0 } else { 22.0 } + 25.0 * lab.trials.len() as f64;
+    let minutes = minutes_of_variant * lab.variant_names().len() as f64;
+    named(format!("lab::{}", lab.name), shape, minutes, move |rig| labs::passes_its_test(rig, &lab.name)).proves(&["lab test"])
 }
 
 fn drill(drill: Drill) -> Test {

@@ -59,6 +59,7 @@ pub(super) fn parts() -> Vec<Part> {
             "compare",
             vec![
                 alone(40.0, bench::baseline::up_and_the_first_verdict_beside_another_commit).needs(baseline),
+                alone(15.0, bench::baseline::the_next_alert_beside_another_commit).needs(&baseline[1..]),
                 alone(100.0, bench::baseline::the_overhead_of_a_sweep_beside_another_commit).needs(baseline),
             ],
         ),

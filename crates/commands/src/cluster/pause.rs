@@ -11,6 +11,7 @@ use ktcw_engine::power::clocks::Memory;
 use ktcw_engine::power::state::{ClusterPower, Power, word};
 use ktcw_engine::power::{self, Shift};
 use ktcw_engine::preflight::resolve::dilation;
+use ktcw_engine::records::lab::load_lab_records;
 use ktcw_engine::snapshot::post_resume::clock_sync_hint;
 use ktcw_engine::snapshot::restore::Verification;
 use ktcw_health::{HealthReport, Since};
@@ -139,7 +140,12 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verification: Verificati
     let state = opened.vms.power().await?.summary();
     let has_shifted_a_clock = clocks.iter().any(|(_, shift)| shift.as_ref().is_ok_and(|shift| shift.by_ms != 0));
     let has_changed = !resumed.is_empty() || clocks_pending || has_shifted_a_clock;
-    let report = if verification == Verification::Run && state == ClusterPower::Running && has_changed {
+    // The checks would wait for the parts that a lab has broken.
+    let open_lab = load_lab_records(&opened.session.dir)?.blocking_lab();
+    if let Some(lab) = &open_lab {
+        env.status(&format!("{lab}, so the cluster is not verified"));
+    }
+    let report = if verification == Verification::Run && state == ClusterPower::Running && has_changed && open_lab.is_none() {
         let no_events = Events::discard();
         let verifying = await_healthy(&plan, &opened.session.keyring, &*guests, Since::resumed(since), &no_events);
         Some(or_interrupted(&opened.stop, "The VMs are running but were not verified.", verifying).await??)

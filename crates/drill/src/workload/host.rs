@@ -21,7 +21,7 @@ const BEATS_PER_LOOKUP: u32 = 40;
 pub type Contention = Arc<dyn Fn() -> (u8, u8) + Send + Sync>;
 
 /// Measures the host in the background, until it is dropped.
-pub(crate) struct HostMeter {
+pub struct HostMeter {
     history: Arc<Mutex<HostHistory>>,
     _task: JoinSet<()>,
 }
@@ -29,7 +29,7 @@ pub(crate) struct HostMeter {
 impl HostMeter {
     /// Starts a task that wakes at every beat. It records a stall if it wakes late, and otherwise any overload that `contention`
     /// reports.
-    pub(crate) fn start(contention: Contention, clock: Clock) -> HostMeter {
+    pub fn start(contention: Contention, clock: Clock) -> HostMeter {
         let history = Arc::new(Mutex::new(HostHistory::default()));
         let mut task = JoinSet::new();
         let shared = history.clone();
@@ -50,7 +50,8 @@ impl HostMeter {
         HostMeter { history, _task: task }
     }
 
-    pub(crate) fn history(&self) -> MutexGuard<'_, HostHistory> {
+    /// What has been measured so far.
+    pub fn history(&self) -> MutexGuard<'_, HostHistory> {
         lock(&self.history)
     }
 }

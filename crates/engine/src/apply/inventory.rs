@@ -129,10 +129,7 @@ fn volume_names(pool: Option<&ObservedPool>) -> BTreeSet<String> {
 
 /// Queries libvirt, then every running node and the API, with short timeouts.
 pub(crate) async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError> {
-    let host = world.host.clone();
-    let seen = blocking(move || host.observe()).await?;
-    let mut inventory = Inventory::of_host(plan, &seen);
-    observe_guests(plan, world, &mut inventory).await;
+    let mut inventory = observe_vms(plan, world).await?;
     observe_images(plan, world, &mut inventory).await;
     if plan.nodes.iter().any(|node| inventory.is_running(&node.name)) {
         observe_control_plane(plan, world, &mut inventory).await;
@@ -140,6 +137,15 @@ pub(crate) async fn observe(plan: &Plan, world: &World) -> Result<Inventory, Hos
             observe_api_objects(plan, world, &mut inventory).await;
         }
     }
+    Ok(inventory)
+}
+
+/// Asks only libvirt and the nodes' operating systems, which answer quickly even if Kubernetes is broken.
+pub(crate) async fn observe_vms(plan: &Plan, world: &World) -> Result<Inventory, HostError> {
+    let host = world.host.clone();
+    let seen = blocking(move || host.observe()).await?;
+    let mut inventory = Inventory::of_host(plan, &seen);
+    observe_guests(plan, world, &mut inventory).await;
     Ok(inventory)
 }
 

@@ -42,6 +42,13 @@ pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<ApplyStep> {
     list
 }
 
+/// The steps that boot the VMs which do not answer. They change nothing on the others, not even a clock.
+pub(crate) fn boot_steps(plan: &Plan, seen: &Inventory) -> Vec<ApplyStep> {
+    let mut list = steps(plan, seen);
+    list.retain(|step| step.only_boots() && step.node.as_ref().is_none_or(|node| !seen.node(node).ssh));
+    list
+}
+
 /// A VM on an unreachable host may still be running, so it is neither created nor waited for. Without a quorum of etcd members on the
 /// other hosts, their VMs only boot.
 fn skip_unreachable_hosts(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {

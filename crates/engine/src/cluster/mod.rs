@@ -1,5 +1,6 @@
 //! Opens and locks an existing cluster, and checks whether an operation may run in its state.
 
+pub mod background;
 pub mod firewall;
 pub mod fork_namespace;
 pub mod isolation;

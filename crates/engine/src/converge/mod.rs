@@ -19,7 +19,7 @@ use crate::observe::health;
 use crate::power::state::ClusterPower;
 use crate::power::{self, Vms};
 use crate::preflight::resolve;
-use crate::records::lab::blame_open_lab;
+use crate::records::lab::{blame_open_lab, load_lab_records};
 use crate::records::snapshot::SnapshotRecord;
 use crate::records::unfinished;
 use crate::snapshot;
@@ -107,6 +107,7 @@ impl<'a> Convergence<'a> {
             host,
             files: request.files.clone(),
             only: only.clone(),
+            open_lab: load_lab_records(dir)?.blocking_lab(),
             stop: env.frontend.interrupted(),
             applied: apply::Applied::default(),
         };
@@ -174,7 +175,7 @@ impl<'a> Convergence<'a> {
             Some(world) => world,
             None => run.world(dir, &request.lock, &plan)?.world,
         };
-        if run.only.is_none() {
+        if run.only.is_none() && !run.only_boots(&plan) {
             if request.command == Command::Up {
                 run.resize_nodes(dir, &plan, &world, events).await?;
             }
@@ -206,7 +207,10 @@ impl Converged<'_> {
     pub(crate) async fn verify(&mut self) -> Result<(), OpError> {
         let plan = &self.vms.plan;
         let power = self.vms.power().await?.summary();
-        if self.run.only.is_some() && power != ClusterPower::Running {
+        if let Some(lab) = &self.run.open_lab {
+            self.events
+                .note(format!("{lab}, so the cluster is neither repaired nor verified: {}", lab.hint(plan.cluster.as_str())));
+        } else if self.run.only.is_some() && power != ClusterPower::Running {
             self.events.note(format!("skipping verification: not all VMs are running ({power})"));
         } else if self.request.verify {
             let timer = StageTimer::begin(self.events, Stage::Verify);

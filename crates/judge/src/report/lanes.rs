@@ -7,6 +7,7 @@ use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Attempt;
 use crate::history::failure::Blame;
 use crate::history::log::LogLine;
+use crate::history::note::Note;
 use crate::history::pods::{Frame, PodState};
 use crate::history::record::Record;
 use crate::history::step::StepRecord;
@@ -18,9 +19,22 @@ use std::fmt::Display;
 /// The row for the logs divides the run into this many parts.
 const LOG_TICKS: u128 = 200;
 
-pub(crate) struct Row {
-    pub name: String,
-    pub bars: Vec<Bar>,
+/// One row of a timeline.
+pub struct Row {
+    pub(crate) name: String,
+    pub(crate) bars: Vec<Bar>,
+}
+
+impl Row {
+    /// Shows the result of each attempt until the next one begins.
+    pub fn of_attempts(name: &str, attempts: &[Attempt]) -> Row {
+        row(name, attempt_bars(attempts))
+    }
+
+    /// Shows a tick for each note.
+    pub fn of_notes(name: &str, notes: &[Note]) -> Row {
+        row(name, notes.iter().map(|note| bar(note.at, note.at, "neutral", &note.text)))
+    }
 }
 
 pub(crate) struct Bar {
@@ -84,7 +98,7 @@ fn step_row(step: &StepRecord) -> Option<Row> {
 fn application_rows(Report { record, judgement, .. }: &Report, application: &ApplicationHistory) -> Vec<Row> {
     let mut rows = Vec::new();
     for (index, (limits, attempts)) in record.drill.series().iter().zip(&application.attempts).enumerate() {
-        rows.push(row(&limits.name, attempt_bars(attempts)));
+        rows.push(Row::of_attempts(&limits.name, attempts));
         let lost: Vec<Bar> = application.lost_by(index).flat_map(|lost| attempt_bars(std::slice::from_ref(lost))).collect();
         rows.extend((!lost.is_empty()).then(|| row("its kept connections", lost)));
     }
@@ -98,8 +112,7 @@ fn application_rows(Report { record, judgement, .. }: &Report, application: &App
     }
     rows.extend(pod_rows(&application.frames, record.marks.measured().to));
     rows.extend(log_row(&application.followed_logs, record.marks.measured()));
-    let events = application.events.iter().map(|event| bar(event.at, event.at, "neutral", &event.text));
-    rows.push(row("Kubernetes events", events));
+    rows.push(Row::of_notes("Kubernetes events", &application.events));
     rows
 }
 

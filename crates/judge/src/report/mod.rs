@@ -20,11 +20,16 @@ pub use compare::compare;
 pub use data::{Report, ReportError};
 pub use hint::hint;
 pub use html::html;
+pub use lanes::Row;
 pub use notes::accepted_loss_notes;
 pub use series::{RunSummary, Runs, SERIES_FORMAT, Series};
+pub use svg::timeline_of;
 pub use text::{full_text, headline, quote_logs, text};
 pub use truncate::MAX_REPORT_BYTES;
 pub use truncate::{Shortened, shortened};
+
+/// The style sheet of the pages, which also has the colours of a timeline.
+pub const STYLE: &str = include_str!("../../templates/report.css");
 
 /// JSON schema of a saved report.
 pub fn schema() -> schemars::Schema {

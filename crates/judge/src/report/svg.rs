@@ -3,7 +3,7 @@
 use super::data::Report;
 use crate::history::record::Record;
 use crate::report::lanes::{Bar, Row, rows};
-use ktcw_fault::model::clock::{At, human};
+use ktcw_fault::model::clock::{At, Gap, human};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -46,7 +46,10 @@ struct Scale {
 
 impl Scale {
     fn of(record: &Record) -> Scale {
-        let run = record.marks.measured();
+        Scale::over(record.marks.measured())
+    }
+
+    fn over(run: Gap) -> Scale {
         Scale { start: run.from, length: run.length().as_secs_f64().max(0.001) }
     }
 
@@ -66,13 +69,7 @@ pub(crate) fn timeline(report: &Report) -> String {
     let rows = rows(report);
     let below_rows = TOP + rows.len() as f64 * LANE + 12.0;
     let bottom = if report.judgement.etcd.is_some() { below_rows + WRITES_HEIGHT + 12.0 } else { below_rows };
-    let mut out = format!(
-        "<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"timeline of the run\" id=\"timeline\">\n",
-        bottom + 30.0
-    );
-    for (index, row) in rows.iter().enumerate() {
-        out += &lane(row, &scale, TOP + index as f64 * LANE);
-    }
+    let mut out = begin_timeline(&rows, &scale, bottom);
     if report.judgement.etcd.is_some() {
         out += &write_bars(&report.record, &scale, below_rows);
     }
@@ -82,6 +79,25 @@ pub(crate) fn timeline(report: &Report) -> String {
         let _ = writeln!(out, "<line id=\"cursor\" y1=\"{TOP}\" y2=\"{bottom:.0}\"/>");
     }
     out + "</svg>"
+}
+
+/// Draws a timeline that has only these rows, for a page that has [`STYLE`](super::STYLE).
+pub fn timeline_of(period: Gap, rows: &[Row]) -> String {
+    let scale = Scale::over(period);
+    let bottom = TOP + rows.len() as f64 * LANE + 12.0;
+    begin_timeline(rows, &scale, bottom) + &axis(&scale, bottom) + "</svg>"
+}
+
+/// Opens the drawing, whose time axis is at `bottom`, and draws its rows.
+fn begin_timeline(rows: &[Row], scale: &Scale, bottom: f64) -> String {
+    let mut out = format!(
+        "<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"timeline of the run\" id=\"timeline\">\n",
+        bottom + 30.0
+    );
+    for (index, row) in rows.iter().enumerate() {
+        out += &lane(row, scale, TOP + index as f64 * LANE);
+    }
+    out
 }
 
 /// Draws the name and the bars of one row, whose top is at `y`. Even a single moment gets a bar that is two pixels wide.

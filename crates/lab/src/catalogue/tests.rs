@@ -29,8 +29,58 @@ fn every_lab_file_is_built_in_and_has_enough_hints_steps_and_checks() {
         assert_eq!(format!("{}.toml", lab.name), file);
         assert!(lab.hints.len() >= 3, "{}: hints lead there step by step", lab.name);
         assert!(lab.solution.len() >= 2, "{}: the solution begins with looking", lab.name);
-        assert!(lab.checks.len() >= 3, "{}: there is credit for a part", lab.name);
+        assert!(lab.checks.len() >= 3 || !lab.trials.is_empty(), "{}: there is credit for a part", lab.name);
+        assert!(lab.topic.is_some() && lab.debrief.is_some() && lab.shop.is_some(), "{}: it works as an incident", lab.name);
     }
+}
+
+/// Faults of drills are left out because their tables, keys and files are named after ktcw-vm.
+#[test]
+fn nothing_that_a_learner_can_see_names_the_lab_or_its_cause() {
+    const CAUSES: [&str; 12] =
+        ["quorum", "kubeconfig", "kube-proxy", "clock", "upgrade", "disk", "space", "firewall", "certificate", "enabled", "peer", "database"];
+    for lab in built_in() {
+        let symptoms = lab.checks.iter().filter_map(|check| check.symptom.as_ref());
+        for text in symptoms.chain([&lab.story]).chain(lab.trials.iter().map(|trial| &trial.what)) {
+            assert_eq!(CAUSES.iter().find(|cause| text.contains(*cause)), None, "{}: {text}", lab.name);
+        }
+        for fault in &lab.faults {
+            let script = fault.run.clone().unwrap_or_default();
+            assert!(fault.drill.is_none() && !script.contains(&lab.name) && !script.contains("ktcw"), "{}: {script}", lab.name);
+        }
+    }
+}
+
+#[test]
+fn a_variant_has_only_its_own_parts_and_its_sentence() {
+    let lab = named("scheduler-kubeconfig");
+    let port = lab.in_variant(Some("port"));
+    let text = toml::to_string(&port).expect("prints");
+    assert!(text.contains("6434") && !text.contains("authority") && !text.contains("{variant}"), "{text}");
+    assert_eq!(port.in_variant(Some("port")), port, "a retry starts from the stored lab");
+}
+
+#[test]
+fn mistakes_in_variants_trials_and_variables_are_explained() {
+    let lab = || named("unit-not-enabled");
+    let with = |change: fn(&mut Lab)| {
+        let mut lab = lab();
+        change(&mut lab);
+        problems(&lab).join("\n")
+    };
+    assert_eq!(with(|lab| lab.faults[0].remember = Some("OLD_1".to_owned())), "");
+    assert_eq!(with(|lab| lab.faults.clear()), "", "a lab with a trial needs no fault");
+    let messages = [
+        with(|lab| lab.faults[0].variant = Some("typo".to_owned())),
+        with(|lab| lab.solution.retain(|step| step.variant.as_deref() == Some("kubelet"))),
+        with(|lab| lab.faults[0].remember = Some("A; reboot".to_owned())),
+        with(|lab| lab.faults[0].remember = Some("HIT_IP".to_owned())),
+        with(|lab| lab.trials[0].recover = 0),
+        with(|lab| lab.trials[0].max_outage = Some(5)),
+        with(|lab| lab.trials[0].target = FaultTarget::EachDataNode),
+        with(|lab| lab.solved_by = vec![crate::format::Cheat::DeleteShop]),
+    ];
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[test]
@@ -56,7 +106,7 @@ fn every_script_is_valid_bash() {
     let checker = Command::new("shellcheck").arg("--version").output().is_ok();
     for lab in built_in() {
         let faults = lab.faults.iter().filter_map(|step| step.run.as_ref());
-        for body in faults.chain(lab.checks.iter().map(|check| &check.run)) {
+        for body in faults.chain(lab.checks.iter().map(|check| &check.run)).chain(lab.cleanups.iter().map(|cleanup| &cleanup.run)) {
             let script = placeholders.script(node, jiff::Timestamp::UNIX_EPOCH, body);
             let parsed = Command::new("bash").args(["-n", "-c", &script]).output().expect("bash");
             assert!(parsed.status.success(), "{}: {body}", lab.name);
@@ -109,48 +159,46 @@ fn the_next_boot_check_rejects_an_invalid_kube_proxy_mode() {
 }
 
 #[test]
-fn the_lease_check_passes_only_if_the_lease_is_renewed_during_the_check() {
-    let kubectl = |text: &str| format!("n=0\nkubectl() {{ {text}; }}\nsleep() {{ n=$((n + 1)); }}\n");
-    let judged = |text: &str| passes("scheduler-kubeconfig", "lease", |run| format!("{}{run}", kubectl(text)));
-    assert!(!judged("date -u +%Y-%m-%dT00:00:00Z"), "renewed a moment ago, and never again");
-    assert!(judged("echo \"$RANDOM$RANDOM\""));
+fn the_lease_check_needs_a_holder_and_a_recent_renewal() {
+    let judged = |renewed: &str, holder: &str| {
+        let stub = format!("timeout() {{ echo \"$(date -u -d '{renewed}' +%FT%TZ) 15 {holder}\"; }}\n");
+        passes("scheduler-kubeconfig", "lease", |run| format!("{stub}{run}"))
+    };
+    assert!(judged("2 seconds ago", "controller-0"));
+    assert!(!judged("2 seconds ago", "") && !judged("1 minute ago", "controller-0"));
 }
 
 #[test]
-fn the_firewall_check_fails_if_the_rules_cannot_be_read() {
-    let judged = |nft: &str| passes("partitioned-leader", "no rule", |run| format!("nft() {{ {nft}; }}\n{run}"));
-    assert!(judged("echo 'table ip kube-proxy'") && judged("true"));
-    let proxy = r"printf 'table ip kube-proxy {\n drop\n}\n'";
-    assert!(judged(proxy) && !judged(&format!("{proxy}; echo drop")));
-    assert!(!judged("echo 'tcp dport 2380 drop'") && !judged("return 1"));
+fn the_firewall_check_accepts_every_repair_that_survives_a_boot() {
+    let place = tempfile::tempdir().expect("a directory");
+    let file = place.path().join("rules");
+    let judged = |is_enabled: bool, rules: &str| {
+        std::fs::write(&file, rules).expect("written");
+        let on_host = |run: &str| run.replace("/etc/site-policy.nft", &file.display().to_string());
+        passes("partitioned-leader", "no rule", |run| format!("systemctl() {{ {is_enabled}; }}\n{}", on_host(run)))
+    };
+    let broken = "tcp dport { 23, 2380 } drop\n";
+    assert!(!judged(true, broken));
+    assert!(judged(false, broken));
+    for repaired in ["", "tcp dport { 23 } drop\n", "# tcp dport 2380 drop\n", &format!("tcp dport 2380 accept\n{broken}")] {
+        assert!(judged(true, repaired), "{repaired}");
+    }
 }
 
-/// A recreated cluster has objects of the same names, can be given any key, and eventually reaches higher revisions.
+/// A recreated cluster has objects of the same names, and eventually reaches higher revisions.
 #[test]
 fn a_recreated_etcd_cluster_does_not_solve_restore_from_backup() {
-    let place = tempfile::tempdir().expect("a directory");
-    let at = place.path().display().to_string();
-    // The etcdctl stub stores the value of `put` in a file. Objects are binary, and a hex digit follows the UID.
-    let with = |uid: &str, run: &str| {
-        let put = format!("put,*) printf %s \"$3\" >{at}/put ;;");
-        let get = format!("*) cat {at}/put ;;");
-        let object = format!("*kube-system) printf 'k8s\\0*$%s2\\0' {uid} ;;");
-        format!("etcdctl() {{ case $1,$2 in {put} {object} {get} esac; }}\n{}", run.replace("/var/tmp", &at))
-    };
     let old = "8d2f4f5e-1f0c-4d7a-9a3b-0123456789ab";
-    let new = "0d2f4f5e-1f0c-4d7a-9a3b-0123456789ab";
-    let fault = named("restore-from-backup").faults[0].run.clone().expect("a script");
-    assert!(script_succeeds(&with(old, &fault)));
-    let judged = |what: &str, uid: &str| passes("restore-from-backup", what, |run| with(uid, run));
-    assert!(judged("that of the backup", old) && judged("objects", old) && !judged("objects", new));
-    std::fs::write(place.path().join("put"), "by hand").expect("written");
-    assert!(!judged("that of the backup", old));
-
-    let now = |revision: u64| {
-        let seen = format!("etcdctl() {{ printf '\"Revision\" : {revision}\\n\"ModRevision\" : 2000\\n'; }}\n");
-        passes("restore-from-backup", "go back", |run| format!("{seen}{run}"))
+    let has_objects = |uid: &str| {
+        let stub = format!("OLD_UID={old}\netcdctl() {{ printf 'k8s\\0*$%s2\\0' {uid}; }}\n");
+        passes("restore-from-backup", "objects", |run| format!("{stub}{run}"))
     };
-    assert!(now(1_000_002_000) && !now(90_000));
+    assert!(has_objects(old) && !has_objects("0d2f4f5e-1f0c-4d7a-9a3b-0123456789ab"));
+    let is_ahead = |revision: u64| {
+        let stub = format!("OLD_REVISION=2000\netcdctl() {{ echo '\"Revision\" : {revision}'; }}\n");
+        passes("restore-from-backup", "go back", |run| format!("{stub}{run}"))
+    };
+    assert!(is_ahead(1_000_002_000) && !is_ahead(90_000));
 }
 
 fn wrong(change: impl FnOnce(&mut Lab)) -> String {
@@ -181,19 +229,37 @@ fn unknown_certificates_and_placeholders_are_refused() {
     let expired = |lab: &mut Lab, row: &str| {
         lab.faults.truncate(1);
         lab.faults[0] =
-            LabFault { run: None, drill: None, expire: Some(row.to_owned()), on: RunOn::Here, ..lab.faults[0].clone() };
+            LabFault { run: None, drill: None, expire: Some(row.to_owned()), on: RunOn::Here, remember: None, ..lab.faults[0].clone() };
     };
     let message = wrong(|lab| expired(lab, "nonsense"));
     assert_eq!(wrong(|lab| expired(lab, "etcd-peer")), "");
     let typed =
-        |line: &str| wrong(|lab| lab.solution = vec![Solved { why: "why".to_owned(), run: vec![line.to_owned()], each: None }]);
+        |line: &str| wrong(|lab| lab.solution = vec![Solved { why: "why".to_owned(), run: vec![line.to_owned()], each: None, variant: None }]);
     assert_eq!(typed("ktcw-vm ssh {hit} -- \"awk '{print}' a{b,c} ${HOME}\""), "");
     insta::assert_snapshot!([message, typed("ping {hitip}"), typed("ping {ip}")].join("\n"));
 }
 
+const CUT: &str = "{ type = \"cut\", shape = \"isolate\" }";
+
+/// The text of a lab that injects this fault of a drill on the leader.
+fn with_drill_fault(fault: &str) -> String {
+    let rest = r#"name = "mine"
+title = "a"
+story = "b"
+level = "expert"
+minutes = 1
+needs = { members = 3 }
+hit = "leader"
+hints = ["c"]
+check = [{ what = "d", points = 1, run = "true" }]
+solution = [{ why = "e", run = ["true"] }]
+"#;
+    format!("{rest}[[fault]]\ndoes = \"f\"\ndrill = {fault}\n")
+}
+
 #[test]
 fn a_drill_fault_needs_a_valid_target() {
-    let partition = built_in().into_iter().find(|lab| lab.name == "partitioned-leader").expect("there");
+    let partition = parse(&with_drill_fault(CUT)).expect("valid");
     let of_worker = problems(&Lab { hit: FaultTarget::Worker, ..partition }).join("\n");
     let ambiguous = wrong(|lab| lab.faults[1].drill = Some(Fault::Freeze {}));
     insta::assert_snapshot!([of_worker, ambiguous].join("\n\n"));
@@ -321,10 +387,8 @@ fn a_member_configured_to_join_still_joins_after_a_reboot() {
 /// Like a drill file, a lab file must not contain options that have no effect.
 #[test]
 fn a_drill_fault_refuses_unknown_options() {
-    let (_, text) = BUILT_IN.iter().find(|(file, _)| *file == "partitioned-leader.toml").expect("there");
-    let cut = "drill = { type = \"cut\", shape = \"isolate\" }";
-    assert!(text.contains(cut) && parse(text).is_ok());
-    let message = |fault: &str| parse(&text.replace(cut, &format!("drill = {fault}"))).expect_err(fault).to_string();
+    assert!(parse(&with_drill_fault(CUT)).is_ok());
+    let message = |fault: &str| parse(&with_drill_fault(fault)).expect_err(fault).to_string();
     let faults = [
         "{ type = \"cut\", shape = \"isolate\", seconds = 3 }",
         "{ type = \"freeze\", seconds = 3 }",
@@ -332,7 +396,7 @@ fn a_drill_fault_refuses_unknown_options() {
     ];
     insta::assert_snapshot!(faults.map(message).join("\n"));
     // A lab generates no load, so the restore fault's requirement on `load.keys` does not apply.
-    let restore = text.replace(cut, "drill = { type = \"restore\" }").replace("hit = \"leader\"", "hit = \"all-members\"");
+    let restore = with_drill_fault("{ type = \"restore\" }").replace("hit = \"leader\"", "hit = \"all-members\"");
     assert!(!parse(&restore).is_err_and(|error| error.to_string().contains("load.keys")));
 }
 

@@ -9,7 +9,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::headline::{Headline, Signs};
 use ktcw_engine::observe::observer::{Observer, TIMEOUT};
-use ktcw_engine::records::lab::LabRecords;
+use ktcw_engine::records::lab::{LabRecords, ShopNews};
 use ktcw_model::cluster_time;
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -105,6 +105,7 @@ impl Poller {
             leases: BTreeMap::new(),
             held: BTreeMap::new(),
             open: vec![],
+            shop: None,
             etcd_problems: vec![],
             events: VecDeque::new(),
         };
@@ -236,8 +237,12 @@ impl Poller {
             .map(|fault| format!("{} {}", if fault.until.is_some() { "fault" } else { "drill" }, fault.drill))
             .collect();
         let lab_records: Option<LabRecords> = self.observer.session.dir.load_labs().ok().flatten();
-        open.extend(lab_records.and_then(|lab_records| lab_records.open).map(|open| format!("lab {}", open.lab.name)));
-        self.seen().open = open;
+        let lab = lab_records.and_then(|lab_records| lab_records.open);
+        open.extend(lab.as_ref().map(|lab| lab.title().to_string()));
+        let shop = lab.and_then(|lab| ShopNews::line(&self.observer.session.dir, &lab, jiff::Timestamp::now()));
+        let mut seen = self.seen();
+        seen.open = open;
+        seen.shop = shop;
     }
 }
 

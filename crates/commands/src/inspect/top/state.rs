@@ -36,6 +36,9 @@ pub struct State {
     pub held: BTreeMap<String, String>,
     /// The active faults of drills, and the open lab.
     pub open: Vec<String>,
+    /// How the shop of the open lab is doing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shop: Option<String>,
     /// What is wrong with etcd's membership.
     pub etcd_problems: Vec<String>,
     /// The last 100 changes, each with the time at which it was noticed, the oldest first.

@@ -14,7 +14,8 @@ pub(super) const LEFT_BEHIND: &str = "workload.removed";
 pub(super) async fn checks(observer: &Observer) -> Vec<HealthCheck> {
     let session = &observer.session;
     let cluster = &session.plan.cluster;
-    if let Some(holder) = session.dir.lock_holder() {
+    // A lab verifies while it holds the lock itself.
+    if let Some(holder) = session.dir.lock_holder().filter(|holder| holder.pid != std::process::id()) {
         let summary = format!("not proven: no workload was tried, because `{}` is working on the cluster", holder.command);
         let hint = format!("when that has ended: ktcw-vm verify -c {cluster}");
         return vec![HealthCheck { hint: Some(hint), ..passed(Step::Api, summary) }];

@@ -5,6 +5,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use ktcw_application::access::scope::Scope;
 use ktcw_drill::explain::explain;
+use ktcw_engine::cluster::background;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::env::Env;
@@ -33,8 +34,6 @@ use ktcw_judge::file::application::is_namespace;
 use ktcw_model::cluster_time::from_host;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::process::Stdio;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -138,13 +137,28 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
 }
 
 /// A fault whose targets are chosen.
-struct FaultPlan {
-    chosen: Chosen,
+pub struct FaultPlan {
+    /// The nodes and pods that it hits.
+    pub chosen: Chosen,
     /// The disks that must stall before the script begins.
     stall: Option<Stall>,
     script: Script,
     /// The claims whose data the fault destroys, each like `claim data-db-0 of pod db-0`.
     lost_claims: Vec<String>,
+}
+
+impl FaultPlan {
+    /// Injects and proves the fault without any record of it, for a caller that restores a snapshot afterwards. Returns its repair.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if it cannot be injected or proven. It may then be partly active.
+    pub async fn inject_unrecorded(self, context: &DrillContext) -> Result<Vec<Act>, OpError> {
+        if let Some(stall) = &self.stall {
+            stall_disks(context, stall).await?;
+        }
+        describe_if_all_held(&perform_and_prove(context, &self.script).await?)?;
+        Ok(self.script.repair)
+    }
 }
 
 /// One fault while it is being injected.
@@ -210,7 +224,7 @@ impl Injection<'_> {
         // Until the power is cut, a stalled disk needs a repair too.
         let releases = stall.iter().flat_map(|stall| stall.disks.clone()).map(|(node, disk)| Act::ReleaseDisk { node, disk });
         self.record(script.repair.iter().cloned().chain(releases).collect())?;
-        start_expiry(self.context, &self.id)
+        background::start(self.env, &self.context.dir, &["fault", "expire", &self.id], LOG)
             .map_err(|error| OpError::failed(error).context("could not start the process that ends the fault"))?;
         start_timers(self.context, script).await
     }
@@ -271,7 +285,7 @@ fn not_injected(why: FaultError) -> OpError {
 
 /// Chooses the targets by the rules of drills, checks that the fault would have an effect there and destroy nothing, and compiles its
 /// script. Changes nothing on the cluster.
-async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, seed: u64) -> Result<FaultPlan, OpError> {
+pub async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, seed: u64) -> Result<FaultPlan, OpError> {
     let target = &request.target;
     let api = &context.kube.fresh;
     let mut view = observe(context, target).await?;
@@ -344,26 +358,6 @@ async fn observe(context: &DrillContext, target: &FaultTarget) -> Result<Cluster
         return Ok(view);
     }
     Ok(kube.view().await.map_err(OpError::failed)?.complete(view))
-}
-
-/// Starts `fault expire` in the background. The process gets a session of its own, so that it survives the terminal and the test that
-/// has injected the fault. It inherits no open file, because test tools wait until all their pipes are closed.
-fn start_expiry(DrillContext { env, dir, .. }: &DrillContext, id: &str) -> std::io::Result<()> {
-    const CLOSE_FILES: &str = r#"for file in /proc/$$/fd/*; do n=${file##*/}; ((n < 3)) || exec {n}>&-; done; exec "$@""#;
-    let log = std::fs::OpenOptions::new().create(true).append(true).mode(0o600).open(dir.path().join(LOG))?;
-    let mut command = std::process::Command::new("setsid");
-    command
-        .args(["bash", "-c", CLOSE_FILES, "bash"])
-        .arg(std::env::current_exe()?)
-        .args(["fault", "expire", id])
-        .args(env.arguments());
-    command
-        .env_remove(ktcw_adapters::netns::CALLER_NETNS_VAR)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn()
-        .map(drop)
 }
 
 /// Starts the timers that undo the fault on its nodes. They replace all earlier timers there, so they must also undo the other faults on

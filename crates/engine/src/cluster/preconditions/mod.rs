@@ -72,7 +72,7 @@ pub enum Command {
     StartLab,
     /// `lab check`: grades the user's repair.
     CheckLab,
-    /// `lab reset`: closes the lab, and by default restores its snapshot.
+    /// `lab reset`: closes the lab, and by default restores its snapshot. Its rules also apply to `lab retry` and `lab next`.
     ResetLab,
     /// `down --keep-golden`: powers the VMs off, and keeps the golden snapshot for the next `up`.
     DownKeepGolden,
@@ -144,6 +144,8 @@ pub enum Condition {
     InterruptedRestore(String),
     /// A restore that `lab reset` started was interrupted, so VMs may be at different snapshot states.
     InterruptedLabReset(String),
+    /// The return from a trial of `lab check` was interrupted, so VMs may be at different snapshot states.
+    InterruptedTrial(String),
     /// etcd members may be without data.
     InterruptedEtcdRestore(String),
     /// Nodes may run different versions.
@@ -187,6 +189,7 @@ fn refuses(condition: &Condition, command: Command) -> bool {
         Condition::InterruptedImport => !matches!(command, C::Import | C::Down),
         Condition::InterruptedRestore(_) => !matches!(command, C::RestoreSnapshot | C::DownKeepGolden | C::Down),
         Condition::InterruptedLabReset(_) => !matches!(command, C::StartLab | C::ResetLab | C::DownKeepGolden | C::Down),
+        Condition::InterruptedTrial(_) => !matches!(command, C::CheckLab | C::ResetLab | C::DownKeepGolden | C::Down),
         Condition::InterruptedEtcdRestore(_) => {
             !matches!(command, C::Import | C::RestoreEtcd | C::RestoreSnapshot | C::ResetLab | C::DownKeepGolden | C::Down)
         }
@@ -342,6 +345,7 @@ fn interrupted(open: OpenRestore, lab_records: &LabRecords) -> Condition {
     match open {
         OpenRestore { snapshot, etcd_only: true } => Condition::InterruptedEtcdRestore(snapshot),
         OpenRestore { snapshot, .. } if lab_records.is_reset_snapshot(&snapshot) => Condition::InterruptedLabReset(snapshot),
+        OpenRestore { snapshot, .. } if lab_records.is_trial_snapshot(&snapshot) => Condition::InterruptedTrial(snapshot),
         OpenRestore { snapshot, .. } => Condition::InterruptedRestore(snapshot),
     }
 }
@@ -406,6 +410,7 @@ impl Condition {
             | Condition::InterruptedImport
             | Condition::InterruptedRestore(_)
             | Condition::InterruptedLabReset(_)
+            | Condition::InterruptedTrial(_)
             | Condition::InterruptedEtcdRestore(_)
             | Condition::UnfinishedUpgrade
             | Condition::UnfinishedChange(_) => Reason::Unfinished,
@@ -426,9 +431,9 @@ impl Condition {
                 format!("fork {cluster} is incomplete")
             }
             Condition::InterruptedImport => format!("the import of cluster {cluster} has not finished"),
-            Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => {
-                OpenRestore { snapshot: snapshot.clone(), etcd_only: false }.to_string()
-            }
+            Condition::InterruptedRestore(snapshot)
+            | Condition::InterruptedLabReset(snapshot)
+            | Condition::InterruptedTrial(snapshot) => OpenRestore { snapshot: snapshot.clone(), etcd_only: false }.to_string(),
             Condition::InterruptedEtcdRestore(snapshot) => {
                 OpenRestore { snapshot: snapshot.clone(), etcd_only: true }.to_string()
             }
@@ -460,6 +465,7 @@ impl Condition {
                 format!("ktcw-vm snapshot restore {snapshot} -c {cluster} finishes it")
             }
             Condition::InterruptedLabReset(_) => format!("ktcw-vm lab reset -c {cluster} finishes it"),
+            Condition::InterruptedTrial(_) => format!("ktcw-vm lab check -c {cluster} finishes it"),
             Condition::UnfinishedUpgrade => unfinished_upgrade_hint(cluster),
             Condition::UnfinishedChange(_) => format!("ktcw-vm up -c {cluster} finishes it"),
             Condition::ActiveFault { .. } | Condition::InjectedFaults(_) => format!("ktcw-vm fault repair -c {cluster}"),
@@ -495,6 +501,7 @@ pub fn unfinished_upgrade_hint(cluster: &str) -> String {
 pub fn command_to_finish(open: &OpenRestore, lab_records: &LabRecords, cluster: &str) -> String {
     match interrupted(open.clone(), lab_records) {
         Condition::InterruptedLabReset(_) => format!("ktcw-vm lab reset -c {cluster}"),
+        Condition::InterruptedTrial(_) => format!("ktcw-vm lab check -c {cluster}"),
         _ => format!("ktcw-vm snapshot restore {} -c {cluster}", open.snapshot),
     }
 }

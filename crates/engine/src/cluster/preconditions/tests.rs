@@ -1,7 +1,7 @@
 //! Compares the table with the documentation, and checks that no hint names a refused command.
 
 use super::*;
-use crate::records::lab::{LabDefinition as _, Open, Phase};
+use crate::records::lab::{Open, Phase, Title};
 use ktcw_model::host::DomainState::{Paused, Running, ShutOff};
 
 /// Changes of the table must show up in the documentation.
@@ -41,7 +41,7 @@ fn no_refusal_suggests_a_command_that_is_refused_too() {
 
 #[test]
 fn the_error_names_the_first_condition_that_refuses() {
-    let state = ClusterState(vec![Condition::Paused, Condition::OpenLab(Refused::Open("nospace".to_owned()))]);
+    let state = ClusterState(vec![Condition::Paused, Condition::OpenLab(Refused::Open(Title::Lab("nospace".to_owned())))]);
     assert!(allowed(Command::Stop, &state, "lab").is_ok());
     assert_eq!(allowed(Command::RunDrill, &state, "lab").expect_err("paused").hint.as_deref(), Some("ktcw-vm resume -c lab"));
     let error = allowed(Command::AddNode, &state, "lab").expect_err("open");
@@ -53,8 +53,11 @@ fn an_interrupted_restore_is_finished_by_the_command_that_started_it() {
     let lab = crate::samples::lab("lost-quorum");
     let phase = Phase::Rewinding;
     let begun = jiff::Timestamp::UNIX_EPOCH;
-    let own = lab.snapshot();
-    let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
+    let open = Open::new(lab, phase, 1, begun);
+    let own = open.snapshot();
+    let in_trial = LabRecords { open: Some(Open { phase: Phase::Trial, ..open.clone() }), ..LabRecords::default() };
+    let of_trial = OpenRestore { snapshot: open.trial_snapshot().to_owned(), etcd_only: false };
+    assert_eq!(command_to_finish(&of_trial, &in_trial, "lab"), "ktcw-vm lab check -c lab");
     let lab_records = LabRecords { open: Some(open), ..LabRecords::default() };
     let finishes = |snapshot: &str, etcd_only, lab_records: &LabRecords| {
         command_to_finish(&OpenRestore { snapshot: snapshot.to_owned(), etcd_only }, lab_records, "lab")
@@ -141,7 +144,7 @@ fn markdown() -> String {
 }
 
 /// One condition of each kind, with its name in the documentation.
-fn samples() -> [(&'static str, Condition); 16] {
+fn samples() -> [(&'static str, Condition); 17] {
     let one = || "one".to_owned();
     [
         ("deleted on some hosts", Condition::PartlyDeleted),
@@ -150,12 +153,13 @@ fn samples() -> [(&'static str, Condition); 16] {
         ("interrupted import", Condition::InterruptedImport),
         ("interrupted restore", Condition::InterruptedRestore(one())),
         ("interrupted lab reset", Condition::InterruptedLabReset(one())),
+        ("interrupted return from a trial", Condition::InterruptedTrial(one())),
         ("interrupted etcd restore", Condition::InterruptedEtcdRestore(one())),
         ("unfinished upgrade", Condition::UnfinishedUpgrade),
         ("unfinished change", Condition::UnfinishedChange("changing the settings")),
         ("active fault", Condition::ActiveFault { drill: one(), run: one() }),
         ("injected faults", Condition::InjectedFaults(vec![one()])),
-        ("open lab", Condition::OpenLab(Refused::Open(one()))),
+        ("open lab", Condition::OpenLab(Refused::Open(Title::Lab(one())))),
         ("paused", Condition::Paused),
         ("off", Condition::Off),
         ("VMs down unexpectedly", Condition::PartlyRunning(ClusterPower::Mixed("2 running, 1 off".to_owned()))),

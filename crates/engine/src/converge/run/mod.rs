@@ -13,7 +13,7 @@ use crate::error::{Kind, OpError};
 use crate::images::addons;
 use crate::preflight::resolve;
 use crate::records::adoptions::ensure_not_adopted;
-use crate::records::lab::load_lab_records;
+use crate::records::lab::Refused;
 use crate::records::unfinished;
 use explain::{explain, explain_with_host, prepend_route_conflict};
 use ktcw_adapters::libvirt::Host;
@@ -43,6 +43,8 @@ pub(super) struct Run {
     pub host: Arc<dyn Host>,
     pub files: Option<resolve::Files>,
     pub only: Option<NodeName>,
+    /// The lab that is open, if any.
+    pub open_lab: Option<Refused>,
     pub stop: Stop,
     pub applied: apply::Applied,
 }
@@ -85,6 +87,9 @@ impl Run {
         self.prepare_hosts(dir, plan, &world, events).await?;
         MemoryStart { plan, world: &world, journal: &self.journal, events }.discard_unfinished(&dir.history()?).await?;
         let mut inventory = self.observe_with_active_pools(plan, &world, events).await?;
+        if self.only_boots(plan) {
+            return self.boot_nodes(plan, &inventory, &world, events).await;
+        }
         let has_replaced = self.replace_lost_members(dir, plan, &world, &mut inventory, "No changes were made.", events).await?;
         self.start_new_nodes_from_memory(plan, &world, &mut inventory, events).await?;
 
@@ -116,6 +121,27 @@ impl Run {
             self.run_steps(plan, apply::seed_steps(plan), &world, events).await?;
         }
         Ok(())
+    }
+
+    /// In a lab, the repair is the learner's task, and a wait for the broken parts would never end. Only a change of files that has
+    /// begun must still be finished.
+    pub(crate) fn only_boots(&self, plan: &Plan) -> bool {
+        self.open_lab.is_some() && !self.changes_files(plan)
+    }
+
+    /// Starts the VMs that do not answer, and leaves their services to systemd.
+    async fn boot_nodes(
+        &mut self,
+        plan: &Arc<Plan>,
+        inventory: &Inventory,
+        world: &Arc<World>,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        let mut steps = apply::boot_steps(plan, inventory);
+        if let Some(node) = &self.only {
+            steps = apply::only(plan, inventory, steps, node);
+        }
+        self.run_steps(plan, steps, world, events).await
     }
 
     /// Only a start shows that an etcd member has damaged data, or that a VM which was off has none. After its replacement, the
@@ -158,7 +184,7 @@ impl Run {
         events: &Events,
     ) -> Result<bool, OpError> {
         // In a lab, the repair is the learner's task.
-        if self.only.is_some() || load_lab_records(dir)?.blocking_lab().is_some() {
+        if self.only.is_some() || self.open_lab.is_some() {
             return Ok(false);
         }
         let history = dir.history()?;
@@ -283,6 +309,9 @@ impl Run {
     }
 
     pub(crate) async fn observe(&self, plan: &Arc<Plan>, world: &World) -> Result<Inventory, OpError> {
+        if self.only_boots(plan) {
+            return Ok(or_stop(plan, self.stop.clone(), apply::observe_vms(plan, world)).await??);
+        }
         Ok(or_stop(plan, self.stop.clone(), apply::observe(plan, world)).await??)
     }
 

@@ -1,14 +1,20 @@
 //! Lab records of a cluster: the open lab with its phase, and past results.
 //! Every phase is saved before it begins, so that the next command can recover from a crash.
 
+mod open;
+mod sealed;
+mod shop_news;
+
+pub use open::{Baseline, Done, Open, Phase, Title};
+pub use shop_news::ShopNews;
+
 use crate::error::reason::Reason;
 use crate::error::{Kind, OpError};
 use crate::records::snapshot::Name;
 use jiff::Timestamp;
-use ktcw_model::spec::NodeName;
-use ktcw_model::step::{NamedStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, JournalError};
 use ktcw_state::{ClusterDir, Lock};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -18,18 +24,8 @@ pub trait LabDefinition {
     /// The name on the command line.
     fn name(&self) -> &str;
 
-    /// The number of points that the lab can give.
+    /// The number of points that the lab's own checks can give.
     fn points(&self) -> u32;
-
-    /// The name of the lab's snapshot. It is always a valid snapshot name.
-    fn snapshot(&self) -> String {
-        format!("lab-{}", self.name())
-    }
-
-    /// The journal's step for the injection of its faults.
-    fn step(&self) -> StepId {
-        NamedStep::Lab.of(self.name())
-    }
 }
 
 /// The definition of a lab, as other commands read it. It keeps the keys that it does not know, so that saving it loses nothing.
@@ -60,74 +56,24 @@ impl LabDefinition for LabOutline {
     }
 }
 
-/// Phase of the open lab, saved before it begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Phase {
-    /// The snapshot is being saved; there are no faults yet.
-    Saving,
-    /// The faults are being injected; some may exist.
-    Breaking,
-    /// The user can solve it.
-    Open,
-    /// The snapshot is being restored.
-    Rewinding,
-    /// The snapshot and this record are being deleted.
-    Closing,
-}
-
-/// The open lab, with a copy of its definition, because the file may change.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Open<L = LabOutline> {
-    /// The definition as it was at `lab start`.
-    pub lab: L,
-    /// Tells the next command where to continue after a crash.
-    pub phase: Phase,
-    /// Random seed that chose the targets.
-    pub seed: u64,
-    /// The nodes with faults. There are none before the injection.
-    pub hit: Vec<NodeName>,
-    /// When `lab start` created this record, before it saved the snapshot.
-    pub begun: Timestamp,
-    /// Number of hints shown.
-    pub hints: usize,
-    /// How often it was checked.
-    pub looks: u32,
-    /// The most points that one `lab check` has given so far.
-    pub best: u32,
-    /// When all checks passed for the first time, if they ever have.
-    pub solved: Option<Timestamp>,
-}
-
-/// Result of a lab when it was last closed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Done {
-    /// The most points that one `lab check` gave in that attempt.
-    pub best: u32,
-    /// The number of points that the lab can give.
-    pub of: u32,
-    /// Number of hints shown.
-    pub hints: usize,
-    /// How often it was checked.
-    pub looks: u32,
-    /// All checks passed together at least once.
-    pub solved: bool,
-    pub(crate) closed: Timestamp,
-}
-
 /// The content of `labs.json` in a cluster's directory.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(bound(serialize = "L: Serialize", deserialize = "L: DeserializeOwned"))]
 pub struct LabRecords<L = LabOutline> {
     /// The one lab that has been started and not closed yet, in any phase.
+    #[serde(default, with = "sealed")]
     pub open: Option<Open<L>>,
-    /// The last result of each lab, by its name. Attempts without a check or a hint are not recorded.
+    /// The result of each lab, by its name: the last attempt that has solved it, or else the last one that the user has worked on.
     #[serde(default)]
     pub done: BTreeMap<String, Done>,
+    /// The number of the last blind incident.
+    #[serde(default)]
+    pub incidents: u32,
 }
 
 impl<L> Default for LabRecords<L> {
     fn default() -> Self {
-        LabRecords { open: None, done: BTreeMap::new() }
+        LabRecords { open: None, done: BTreeMap::new(), incidents: 0 }
     }
 }
 
@@ -167,24 +113,27 @@ pub enum ResetAction {
     Keep,
 }
 
-/// Why the state of the labs does not allow a command. Each string is the name of the open lab.
+/// Why the state of the labs does not allow a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The command needs an open lab, and there is none.
     #[error("no lab is open")]
     None,
     /// The lab must be closed first.
-    #[error("lab {0} is open")]
-    Open(String),
+    #[error("{0} is open")]
+    Open(Title),
     /// A `lab reset` has not finished, and must be repeated.
-    #[error("lab {0} could not be closed, or closing it was interrupted")]
-    Closing(String),
+    #[error("{0} could not be closed, or closing it was interrupted")]
+    Closing(Title),
     /// A `lab start` has not finished, so the snapshot or the faults may be incomplete.
-    #[error("the start of lab {0} was interrupted")]
-    StartInterrupted(String),
+    #[error("the start of {0} was interrupted")]
+    StartInterrupted(Title),
+    /// The cluster has not returned from a trial.
+    #[error("a trial of {0} is running, or was interrupted")]
+    InTrial(Title),
     /// There is no complete snapshot to restore. `lab reset --keep` can still close the lab.
-    #[error("the snapshot of lab {0} is missing, so the cluster cannot be restored")]
-    SnapshotMissing(String),
+    #[error("the snapshot of {0} is missing, so the cluster cannot be restored")]
+    SnapshotMissing(Title),
 }
 
 impl Refused {
@@ -193,7 +142,7 @@ impl Refused {
         match self {
             Refused::None | Refused::SnapshotMissing(_) => Reason::NotFound,
             Refused::Open(_) => Reason::LabOpen,
-            Refused::Closing(_) | Refused::StartInterrupted(_) => Reason::Unfinished,
+            Refused::Closing(_) | Refused::StartInterrupted(_) | Refused::InTrial(_) => Reason::Unfinished,
         }
     }
 
@@ -203,11 +152,14 @@ impl Refused {
             Refused::None => format!("ktcw-vm lab list -c {cluster}; ktcw-vm lab start NAME -c {cluster}"),
             Refused::Open(_) => format!("ktcw-vm lab status -c {cluster}; ktcw-vm lab reset -c {cluster} restores the cluster"),
             Refused::Closing(_) => format!("ktcw-vm lab reset -c {cluster} finishes it"),
-            Refused::StartInterrupted(name) => {
-                format!(
-                    "ktcw-vm lab start {name} -c {cluster} starts it again; ktcw-vm lab reset -c {cluster} restores the cluster"
-                )
+            Refused::StartInterrupted(title) => {
+                let again = match title {
+                    Title::Lab(name) => format!("ktcw-vm lab start {name} -c {cluster}"),
+                    Title::Incident(_) => format!("ktcw-vm lab retry -c {cluster}"),
+                };
+                format!("{again} starts it again; ktcw-vm lab reset -c {cluster} restores the cluster")
             }
+            Refused::InTrial(_) => format!("ktcw-vm lab check -c {cluster} returns to your repair, and checks it again"),
             Refused::SnapshotMissing(_) => {
                 format!("ktcw-vm lab reset --keep -c {cluster} closes the lab without restoring the cluster")
             }
@@ -216,19 +168,19 @@ impl Refused {
 }
 
 impl<L: LabDefinition> LabRecords<L> {
-    /// Whether a lab can be started, and where the start must begin.
+    /// Whether the lab with this name, or else a random one, can be started, and where the start must begin.
     ///
     /// # Errors
     /// [`Refused::Closing`] if a reset is unfinished. [`Refused::Open`] if this lab is fully started, or another one has been begun.
-    pub fn may_start(&self, name: &str) -> Result<StartFrom, Refused> {
-        match &self.open {
-            None => Ok(StartFrom::Fresh),
-            Some(open) if matches!(open.phase, Phase::Rewinding | Phase::Closing) => {
-                Err(Refused::Closing(open.lab.name().to_owned()))
-            }
-            Some(open) if open.lab.name() != name || open.phase == Phase::Open => Err(Refused::Open(open.lab.name().to_owned())),
-            Some(open) if open.phase == Phase::Saving => Ok(StartFrom::Saving),
-            Some(_) => Ok(StartFrom::Breaking),
+    pub fn may_start(&self, name: Option<&str>) -> Result<StartFrom, Refused> {
+        let Some(open) = &self.open else { return Ok(StartFrom::Fresh) };
+        // The answer must not show whether a name is that of a blind incident.
+        let is_same = name == (!open.is_blind()).then(|| open.lab.name());
+        match open.phase {
+            Phase::Rewinding | Phase::Closing => Err(Refused::Closing(open.title())),
+            Phase::Saving if is_same => Ok(StartFrom::Saving),
+            Phase::Breaking if is_same => Ok(StartFrom::Breaking),
+            Phase::Saving | Phase::Breaking | Phase::Waiting | Phase::Open | Phase::Trial => Err(Refused::Open(open.title())),
         }
     }
 
@@ -236,23 +188,22 @@ impl<L: LabDefinition> LabRecords<L> {
     pub fn blocking_lab(&self) -> Option<Refused> {
         match self.running() {
             Err(Refused::None) => None,
-            Ok(open) => Some(Refused::Open(open.lab.name().to_owned())),
+            Ok(open) => Some(Refused::Open(open.title())),
             Err(cut_off) => Some(cut_off),
         }
     }
 
-    /// The lab that the user can solve now.
+    /// The lab that the user can work on now.
     ///
     /// # Errors
-    /// [`Refused::None`] without a lab. [`Refused::StartInterrupted`] or [`Refused::Closing`] if its start or its reset is unfinished.
+    /// [`Refused::None`] without a lab. Another refusal if its start, its reset or a trial is unfinished.
     pub fn running(&self) -> Result<&Open<L>, Refused> {
-        match &self.open {
-            None => Err(Refused::None),
-            Some(open) => match open.phase {
-                Phase::Open => Ok(open),
-                Phase::Saving | Phase::Breaking => Err(Refused::StartInterrupted(open.lab.name().to_owned())),
-                Phase::Rewinding | Phase::Closing => Err(Refused::Closing(open.lab.name().to_owned())),
-            },
+        let open = self.open.as_ref().ok_or(Refused::None)?;
+        match open.phase {
+            Phase::Waiting | Phase::Open => Ok(open),
+            Phase::Saving | Phase::Breaking => Err(Refused::StartInterrupted(open.title())),
+            Phase::Trial => Err(Refused::InTrial(open.title())),
+            Phase::Rewinding | Phase::Closing => Err(Refused::Closing(open.title())),
         }
     }
 
@@ -274,33 +225,30 @@ impl<L: LabDefinition> LabRecords<L> {
             Phase::Saving => Ok(ResetAction::Nothing { may_be_paused: true }),
             Phase::Closing => Ok(ResetAction::Nothing { may_be_paused: false }),
             // VMs at different snapshot states cannot be kept: finish the restore, if the snapshot exists.
-            Phase::Breaking | Phase::Open | Phase::Rewinding if has_snapshot && (mixed || !keep) => Ok(ResetAction::Restore),
-            Phase::Breaking | Phase::Open | Phase::Rewinding if keep => Ok(ResetAction::Keep),
-            _ => Err(Refused::SnapshotMissing(open.lab.name().to_owned())),
+            _ if has_snapshot && (mixed || !keep) => Ok(ResetAction::Restore),
+            _ if keep => Ok(ResetAction::Keep),
+            _ => Err(Refused::SnapshotMissing(open.title())),
         }
     }
 
     /// Whether it is the snapshot that `lab reset` restores.
     pub(crate) fn is_reset_snapshot(&self, snapshot: &str) -> bool {
-        self.open.as_ref().is_some_and(|open| open.lab.snapshot() == snapshot)
+        self.open.as_ref().is_some_and(|open| open.snapshot() == snapshot)
     }
 
-    /// Closes the open lab, and records its result if the user worked on it.
+    /// Whether it is the snapshot to which a trial must still return.
+    pub(crate) fn is_trial_snapshot(&self, snapshot: &str) -> bool {
+        self.open.as_ref().is_some_and(|open| open.phase == Phase::Trial && open.trial_snapshot() == snapshot)
+    }
+
+    /// Closes the open lab. An attempt that the user has worked on becomes the lab's result, unless that says "solved" already.
     pub fn close(&mut self, now: Timestamp) {
         let Some(open) = self.open.take() else { return };
-        if open.looks == 0 && open.hints == 0 {
-            return;
+        let was_worked_on = open.looks > 0 || open.all_hints() > 0 || open.saw_solution;
+        let is_solved = self.done.get(open.lab.name()).is_some_and(|done| done.solved);
+        if was_worked_on && !is_solved && !open.is_test {
+            self.done.insert(open.lab.name().to_owned(), open.result(now));
         }
-        let Open { lab, best, hints, looks, solved, .. } = open;
-        let done = Done { best, of: lab.points(), hints, looks, solved: solved.is_some(), closed: now };
-        self.done.insert(lab.name().to_owned(), done);
-    }
-}
-
-impl<L> Open<L> {
-    /// Sets the phase after the restore. If the cluster is not healthy, the next reset restores the snapshot again.
-    pub fn rewound(&mut self, healthy: bool) {
-        self.phase = if healthy { Phase::Closing } else { Phase::Rewinding };
     }
 }
 
@@ -324,9 +272,10 @@ pub(crate) fn blame_open_lab(dir: &ClusterDir, error: OpError) -> OpError {
     error
 }
 
-/// Whether it is the snapshot that `lab reset` restores.
+/// Whether the open lab must be able to restore this snapshot.
 pub fn needs(dir: &ClusterDir, snapshot: &Name) -> Result<bool, OpError> {
-    Ok(load_lab_records(dir)?.is_reset_snapshot(snapshot.as_str()))
+    let lab_records = load_lab_records(dir)?;
+    Ok(lab_records.is_reset_snapshot(snapshot.as_str()) || lab_records.is_trial_snapshot(snapshot.as_str()))
 }
 
 /// Closes the open lab, if any, of a cluster that is deleted or shut down to its golden snapshot.
@@ -346,8 +295,8 @@ pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpErr
 ///
 /// # Errors
 /// The journal cannot be written, so the step stays open.
-pub fn close_fault_step(journal: &Journal, history: &History, lab: &impl LabDefinition) -> Result<(), JournalError> {
-    let own = lab.step();
+pub fn close_fault_step(journal: &Journal, history: &History, open: &Open<impl LabDefinition>) -> Result<(), JournalError> {
+    let own = open.step();
     let mut not_done = history.pending().into_iter().chain(history.failed());
     let is_open = not_done.any(|record| matches!(&record.entry, Entry::Step { step, .. } if *step == own));
     if is_open { journal.done(&own, None) } else { Ok(()) }

@@ -12,8 +12,8 @@ fn at() -> Timestamp {
 fn sample_records(phase: Phase) -> LabRecords {
     let lab = crate::samples::lab("lost-quorum");
     let open =
-        Open { lab, phase, seed: 1, hit: vec![NodeName::controller(1)], begun: at(), hints: 0, looks: 0, best: 0, solved: None };
-    LabRecords { open: Some(open), done: BTreeMap::new() }
+        Open::new(lab, phase, 1, at());
+    LabRecords { open: Some(open), ..LabRecords::default() }
 }
 
 fn no_lab() -> LabRecords {
@@ -26,24 +26,24 @@ fn name() -> String {
 
 #[test]
 fn a_start_continues_where_it_was_interrupted() {
-    assert_eq!(no_lab().may_start("nospace"), Ok(StartFrom::Fresh));
-    assert_eq!(sample_records(Phase::Saving).may_start(&name()), Ok(StartFrom::Saving));
-    assert_eq!(sample_records(Phase::Breaking).may_start(&name()), Ok(StartFrom::Breaking));
+    assert_eq!(no_lab().may_start(Some("nospace")), Ok(StartFrom::Fresh));
+    assert_eq!(sample_records(Phase::Saving).may_start(Some(&name())), Ok(StartFrom::Saving));
+    assert_eq!(sample_records(Phase::Breaking).may_start(Some(&name())), Ok(StartFrom::Breaking));
 }
 
 #[test]
 fn only_one_lab_can_be_open() {
-    assert_eq!(sample_records(Phase::Open).may_start(&name()), Err(Refused::Open(name())));
+    assert_eq!(sample_records(Phase::Open).may_start(Some(&name())), Err(Refused::Open(Title::Lab(name()))));
     for phase in [Phase::Saving, Phase::Breaking, Phase::Open] {
-        assert_eq!(sample_records(phase).may_start("another"), Err(Refused::Open(name())), "{phase:?}");
+        assert_eq!(sample_records(phase).may_start(Some("another")), Err(Refused::Open(Title::Lab(name()))), "{phase:?}");
     }
 }
 
 #[test]
 fn no_lab_starts_during_a_reset() {
     for phase in [Phase::Rewinding, Phase::Closing] {
-        assert_eq!(sample_records(phase).may_start(&name()), Err(Refused::Closing(name())), "{phase:?}");
-        assert_eq!(sample_records(phase).may_start("another"), Err(Refused::Closing(name())), "{phase:?}");
+        assert_eq!(sample_records(phase).may_start(Some(&name())), Err(Refused::Closing(Title::Lab(name()))), "{phase:?}");
+        assert_eq!(sample_records(phase).may_start(Some("another")), Err(Refused::Closing(Title::Lab(name()))), "{phase:?}");
     }
 }
 
@@ -55,15 +55,15 @@ fn a_reset_depends_on_the_phase_and_never_restores_a_missing_snapshot() {
         (Phase::Saving, true, false, nothing(true)),
         (Phase::Saving, true, true, nothing(true)),
         (Phase::Breaking, true, false, Ok(ResetAction::Restore)),
-        (Phase::Breaking, false, false, Err(Refused::SnapshotMissing(name()))),
+        (Phase::Breaking, false, false, Err(Refused::SnapshotMissing(Title::Lab(name())))),
         (Phase::Breaking, true, true, Ok(ResetAction::Keep)),
         (Phase::Open, true, false, Ok(ResetAction::Restore)),
-        (Phase::Open, false, false, Err(Refused::SnapshotMissing(name()))),
+        (Phase::Open, false, false, Err(Refused::SnapshotMissing(Title::Lab(name())))),
         (Phase::Open, false, true, Ok(ResetAction::Keep)),
         (Phase::Rewinding, true, true, Ok(ResetAction::Keep)),
         (Phase::Rewinding, false, true, Ok(ResetAction::Keep)),
         (Phase::Rewinding, true, false, Ok(ResetAction::Restore)),
-        (Phase::Rewinding, false, false, Err(Refused::SnapshotMissing(name()))),
+        (Phase::Rewinding, false, false, Err(Refused::SnapshotMissing(Title::Lab(name())))),
         (Phase::Closing, false, false, nothing(false)),
         (Phase::Closing, true, true, nothing(false)),
     ] {
@@ -108,8 +108,8 @@ fn an_unhealthy_rewind_can_be_repeated_or_abandoned() {
 #[test]
 fn checks_and_hints_need_an_open_lab() {
     assert!(sample_records(Phase::Open).running().is_ok());
-    assert_eq!(sample_records(Phase::Breaking).running(), Err(Refused::StartInterrupted(name())));
-    assert_eq!(sample_records(Phase::Closing).running(), Err(Refused::Closing(name())));
+    assert_eq!(sample_records(Phase::Breaking).running(), Err(Refused::StartInterrupted(Title::Lab(name()))));
+    assert_eq!(sample_records(Phase::Closing).running(), Err(Refused::Closing(Title::Lab(name()))));
     assert_eq!(no_lab().running(), Err(Refused::None));
 }
 
@@ -117,12 +117,12 @@ fn checks_and_hints_need_an_open_lab() {
 #[test]
 fn a_blocking_lab_is_reported_according_to_its_phase() {
     assert_eq!(no_lab().blocking_lab(), None);
-    assert_eq!(sample_records(Phase::Open).blocking_lab(), Some(Refused::Open(name())));
+    assert_eq!(sample_records(Phase::Open).blocking_lab(), Some(Refused::Open(Title::Lab(name()))));
     for phase in [Phase::Saving, Phase::Breaking] {
-        assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::StartInterrupted(name())));
+        assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::StartInterrupted(Title::Lab(name()))));
     }
     for phase in [Phase::Rewinding, Phase::Closing] {
-        assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::Closing(name())));
+        assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::Closing(Title::Lab(name()))));
         assert!(
             sample_records(phase).is_reset_snapshot(&format!("lab-{}", name()))
                 && !sample_records(phase).is_reset_snapshot("one")
@@ -154,7 +154,7 @@ fn errors_name_the_open_lab_as_a_possible_cause() {
 fn a_reset_closes_the_journal_step_of_a_killed_start() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("journal.jsonl");
-    let lab = crate::samples::lab("lost-quorum");
+    let lab = sample_records(Phase::Breaking).open.expect("open");
     let (journal, history) = Journal::open(&path, ktcw_state::random_id(), "lab").expect("opens");
     close_fault_step(&journal, &history, &lab).expect("nothing to say");
     assert_eq!(ktcw_state::journal::read(&path).expect("reads").records, []);
@@ -162,4 +162,41 @@ fn a_reset_closes_the_journal_step_of_a_killed_start() {
     journal.begin(ktcw_model::step::NamedStep::Lab.of("another"), None).expect("written");
     close_fault_step(&journal, &ktcw_state::journal::read(&path).expect("reads"), &lab).expect("written");
     assert_eq!(ktcw_state::journal::read(&path).expect("reads").pending().len(), 1, "the step of another lab stays open");
+}
+
+fn blind(phase: Phase) -> LabRecords {
+    let mut lab_records = sample_records(phase);
+    lab_records.open.as_mut().expect("open").incident = Some(4);
+    lab_records
+}
+
+#[test]
+fn no_answer_shows_which_lab_a_blind_incident_is() {
+    use Phase::{Breaking, Closing, Rewinding, Saving, Trial, Waiting};
+    for phase in [Saving, Breaking, Waiting, Phase::Open, Trial, Rewinding, Closing] {
+        let lab_records = blind(phase);
+        assert_eq!(lab_records.may_start(Some(&name())), lab_records.may_start(Some("another")), "{phase:?}");
+        let refusal = lab_records.blocking_lab().expect("it is open");
+        let step = lab_records.open.as_ref().expect("open").step();
+        let stored = serde_json::to_string(&lab_records).expect("JSON");
+        assert!(!format!("{refusal} {} {step} {stored}", refusal.hint("ktcw")).contains("quorum"), "{phase:?}");
+        assert_eq!(serde_json::from_str::<LabRecords>(&stored).expect("readable"), lab_records);
+    }
+    assert_eq!(blind(Breaking).may_start(None), Ok(StartFrom::Breaking));
+    assert!(sample_records(Breaking).may_start(None).is_err());
+}
+
+#[test]
+fn a_later_attempt_does_not_take_a_solved_lab_away() {
+    let close = |lab_records: &mut LabRecords, change: fn(&mut Open)| {
+        lab_records.open = sample_records(Phase::Open).open;
+        change(lab_records.open.as_mut().expect("open"));
+        lab_records.close(at());
+        lab_records.done.get(&name()).map(|done| (done.solved, done.saw_solution))
+    };
+    let mut lab_records = no_lab();
+    assert_eq!(close(&mut lab_records, |open| *open = Open { is_test: true, looks: 1, ..open.clone() }), None);
+    assert_eq!(close(&mut lab_records, |open| open.saw_solution = true), Some((false, true)));
+    assert_eq!(close(&mut lab_records, |open| *open = Open { solved: Some(at()), looks: 1, ..open.clone() }), Some((true, false)));
+    assert_eq!(close(&mut lab_records, |open| open.hints = 1), Some((true, false)));
 }

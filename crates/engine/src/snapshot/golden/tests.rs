@@ -116,7 +116,7 @@ fn the_shutdown_deletes_exactly_what_the_confirmation_lists() {
     let lab = crate::samples::lab("full-disk");
     let phase = Phase::Open;
     let begun = Timestamp::now();
-    let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
+    let open = Open::new(lab, phase, 1, begun);
     kept.dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     let store = kept.dir.etcd_snapshot_file(&lock, "store").expect("a path");
     std::fs::write(&store, "store").expect("written");

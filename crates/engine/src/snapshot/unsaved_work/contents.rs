@@ -47,10 +47,18 @@ impl Objects for Api {
 }
 
 pub(super) async fn read(session: &Session) -> Result<Contents, OpError> {
+    let (stored, sessions, packets) = tokio::join!(read_stored(session), read_sessions(session), read_packets(session));
+    Ok(stored?.into_iter().chain(sessions?).chain(packets?).collect())
+}
+
+/// A digest of each object that a user could have made, and of each of their own keys in etcd, by its name.
+///
+/// # Errors
+/// `Kind::Failed` if the API or etcd does not answer.
+pub async fn read_stored(session: &Session) -> Result<BTreeMap<String, String>, OpError> {
     let api = session.api()?;
-    let (objects, keys, sessions, packets) =
-        tokio::join!(read_objects(&api), read_keys(session), read_sessions(session), read_packets(session));
-    Ok(objects.map_err(OpError::failed)?.into_iter().chain(keys?).chain(sessions?).chain(packets?).collect())
+    let (objects, keys) = tokio::join!(read_objects(&api), read_keys(session));
+    Ok(objects.map_err(OpError::failed)?.into_iter().chain(keys?).collect())
 }
 
 /// Each node's count of the packets from this computer to applications. They can write data, and any program can send them.

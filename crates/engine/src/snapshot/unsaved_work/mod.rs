@@ -8,6 +8,8 @@ mod objects;
 #[cfg(test)]
 mod tests;
 
+pub use contents::read_stored;
+
 use crate::cluster::locked::LockedCluster;
 use crate::cluster::session::Session;
 use crate::env::Env;

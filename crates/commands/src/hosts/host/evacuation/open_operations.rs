@@ -6,7 +6,7 @@ use ktcw_engine::cluster::preconditions::{self, ClusterState, Command, Condition
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::etcd_snapshot;
-use ktcw_engine::records::lab::{self, LabDefinition as _, LabRecords};
+use ktcw_engine::records::lab::{self, LabRecords};
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Name, State};
 use ktcw_engine::records::upgrade::Upgrade;
@@ -40,7 +40,7 @@ pub(super) fn snapshot_to_restore(dir: &ClusterDir) -> Result<Option<Name>, OpEr
 /// The snapshot of the open lab, if it is complete and the lab is not already closing.
 fn snapshot_of_open_lab(dir: &ClusterDir) -> Result<Option<Name>, OpError> {
     let open = lab::load_lab_records(dir)?.open.filter(|open| open.phase != lab::Phase::Closing);
-    let name = open.and_then(|open| Name::parse(&open.lab.snapshot()).ok());
+    let name = open.and_then(|open| Name::parse(&open.snapshot()).ok());
     Ok(name.filter(|name| lookup::named(dir, name).is_ok_and(|record| record.state == State::Complete)))
 }
 
@@ -62,9 +62,9 @@ pub(super) async fn end_restore_and_lab(env: &Env) -> Result<(), OpError> {
     }
     let (journal, history) = cluster.journal("host remove")?;
     if let Some(open) = lab::load_lab_records(&dir)?.open {
-        let name = Name::parse(&open.lab.snapshot()).map_err(OpError::failed)?;
+        let name = Name::parse(&open.snapshot()).map_err(OpError::failed)?;
         snapshot::remove_if_ours(&lookup::context(&cluster, &journal, &|text| env.status(text)), &name).await?;
-        lab::close_fault_step(&journal, &history, &open.lab)?;
+        lab::close_fault_step(&journal, &history, &open)?;
         lab::close_with_its_cluster(&dir, &cluster.lock)?;
     }
     for node in cluster.session.plan.nodes.iter().map(|node| &node.name).filter(|node| dir.spec().is_lost(node)) {

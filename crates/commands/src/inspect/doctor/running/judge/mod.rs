@@ -7,7 +7,7 @@ use ktcw_engine::cluster::preconditions::{ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::observer::DiskUsage;
 use ktcw_engine::observe::{node_memory, quorum};
-use ktcw_engine::records::lab::{LabDefinition as _, Refused};
+use ktcw_engine::records::lab::Refused;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::State;
 use ktcw_engine::records::upgrade::Upgrade;
@@ -326,7 +326,7 @@ fn interrupted_work(facts: &Facts, cluster: &str) -> Line {
 
 /// The steps that have begun and not ended, according to the journal.
 fn open_steps(facts: &Facts) -> Vec<&StepId> {
-    let step_of_open_lab = facts.labs.open.as_ref().map(|open| open.lab.step());
+    let step_of_open_lab = facts.labs.open.as_ref().map(|open| open.step());
     let steps = facts.history.pending().into_iter().filter_map(|record| match &record.entry {
         // `down --keep-golden` closes a lab, but not its step.
         Entry::Step { step: step @ StepId::Named(NamedStep::Lab, _), .. } if step_of_open_lab.as_ref() != Some(step) => None,

@@ -196,7 +196,7 @@ fn begun(steps: &[&str]) -> History {
 fn of_lab(phase: Phase) -> LabRecords {
     let lab = ktcw_engine::samples::lab("lost-quorum");
     let begun = jiff::Timestamp::UNIX_EPOCH;
-    let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
+    let open = Open::new(lab, phase, 1, begun);
     LabRecords { open: Some(open), ..LabRecords::default() }
 }
 

@@ -1,0 +1,169 @@
+//! `lab check`: grades the open lab in three stages. Each runs only if those before it have passed, so a broken cluster gets a quick answer.
+//!
+//! ```text
+//! the lab's checks and the shop ─► verify finds nothing new ─► trials
+//! ```
+
+use crate::cluster::LabCluster;
+use crate::debrief;
+use crate::format::Lab;
+use crate::grade::{Graded, Score};
+use crate::logbook::Logbook;
+use crate::lookup::refused;
+use crate::trial::{self, Outcome};
+use crate::{harm, quick_checks, records};
+use jiff::Timestamp;
+use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::records::lab::{Done, Open, Phase, Refused};
+use ktcw_engine::{Env, OpError};
+use std::path::PathBuf;
+
+const HARMLESS: &str = "the repair has harmed nothing";
+
+/// The result of [`check`].
+pub enum Checked {
+    /// The faults of `lab start --in` have not come yet.
+    NothingYet(Open<Lab>),
+    /// The lab was graded.
+    Graded(Box<Report>),
+}
+
+/// The grade of one check.
+pub struct Report {
+    /// The open lab, whose record already includes this score.
+    pub open: Open<Lab>,
+    /// The score of this check.
+    pub score: Score,
+    /// What differs from the plan, but costs no point.
+    pub notes: Vec<String>,
+    /// Why a trial says nothing about the repair. This check then does not count.
+    pub proved_nothing: Option<String>,
+    /// The result, if the lab is solved.
+    pub solved: Option<Solved>,
+}
+
+impl Report {
+    /// Whether all other checks have passed, and then a trial has not.
+    pub(crate) fn has_failed_a_trial(&self) -> bool {
+        let others = self.score.checks.len().saturating_sub(self.open.lab.trials.len());
+        !self.score.done && self.score.checks[..others].iter().all(Graded::has_passed)
+    }
+}
+
+/// How a lab was solved.
+pub struct Solved {
+    /// The result from the first check that has passed in this try.
+    pub result: Done,
+    /// How many orders the shop has confirmed and kept, if the lab has one.
+    pub orders: Option<usize>,
+    /// The page with the debrief. `lab test` writes none.
+    pub debrief: Option<PathBuf>,
+}
+
+/// Grades the open lab and records the score.
+///
+/// # Errors
+/// `Reason::NotFound` if no lab is open, `Reason::Unfinished` if its start or reset was interrupted. A check that fails only lowers the
+/// score. If the return from a trial fails, the next check finishes it. See also the [common errors](crate#errors).
+pub async fn check(env: &Env) -> Result<Checked, OpError> {
+    // This needs no lock, which the faults have while they come.
+    if let Some(open) = records::load(&Session::open(env)?.dir)?.open.filter(|open| open.phase == Phase::Waiting) {
+        return Ok(Checked::NothingYet(open));
+    }
+    let mut cluster = lock(env)?;
+    if cluster.open()?.phase == Phase::Trial {
+        trial::return_after_interruption(&mut cluster).await?;
+    }
+    if cluster.open()?.solved.is_none() {
+        // A check that was killed may have sent the customers home.
+        cluster.call_attendant()?;
+    }
+    let asked = Timestamp::now();
+    let mut report = Report {
+        open: cluster.open()?.clone(),
+        score: Score::of(Vec::new()),
+        notes: Vec::new(),
+        proved_nothing: None,
+        solved: None,
+    };
+    grade(&mut cluster, &mut report).await?;
+    if report.proved_nothing.is_none() {
+        cluster.update(|open| records::record_score(open, &report.score, asked))?;
+    }
+    if report.score.done {
+        let is_first_time = report.open.solved.is_none();
+        report.solved = Some(conclude(&mut cluster, is_first_time).await?);
+    }
+    report.open = cluster.open()?.clone();
+    Ok(Checked::Graded(Box::new(report)))
+}
+
+pub(crate) fn lock(env: &Env) -> Result<LabCluster, OpError> {
+    LabCluster::of(LockedCluster::on_reachable_hosts(env, Command::CheckLab.words(), |session| {
+        match records::load(&session.dir)?.running() {
+            Ok(_) | Err(Refused::InTrial(_)) => preconditions::check(Command::CheckLab, &session.dir),
+            Err(refusal) => Err(refused(&session.dir)(refusal)),
+        }
+    })?)
+}
+
+/// Runs the stages, and puts their results into the report.
+async fn grade(cluster: &mut LabCluster, report: &mut Report) -> Result<(), OpError> {
+    const LEFT: &str = "No changes were made.";
+    cluster.env().status("checking the cluster");
+    let mut graded = or_interrupted(&cluster.locked.stop, LEFT, quick_checks::run(cluster)).await??;
+    if graded.iter().all(Graded::has_passed) {
+        let good_news =
+            if report.open.baseline.has_shop { "the shop takes orders, and the alert is gone" } else { "the alert is gone" };
+        cluster.env().status(&format!("{good_news}; verifying the rest of the cluster"));
+        let guests = cluster.session().guests()?;
+        let mut audit = harm::audit(cluster.session(), &cluster.runner(&*guests)?).await?;
+        audit.problems.retain(|problem| !report.open.baseline.known_problems.contains(&problem.id));
+        let (symptoms, evidence) = audit.problems.into_iter().map(|problem| (problem.symptom, problem.evidence)).unzip();
+        graded.push(Graded::unless(HARMLESS, symptoms).with_evidence(evidence));
+        report.notes = audit.notes;
+    } else {
+        graded.push(Graded::not_tried(HARMLESS));
+    }
+
+    let trials = &report.open.lab.trials;
+    let are_due = !trials.is_empty() && graded.iter().all(Graded::has_passed);
+    let mut outcomes = if are_due { Box::pin(trial::run_all(cluster)).await? } else { Vec::new() }.into_iter();
+    for trial in trials {
+        let what = format!("the repair survives {}", trial.what);
+        let row = match outcomes.next() {
+            Some(Outcome::Held) => Graded::unless(&what, Vec::new()),
+            Some(Outcome::Failed(symptoms)) => Graded::unless(&what, symptoms),
+            Some(Outcome::ProvedNothing(why)) => {
+                report.proved_nothing = Some(why);
+                Graded::not_tried(&what)
+            }
+            None => Graded::not_tried(&what),
+        };
+        graded.push(row.worth(trial.points));
+    }
+    report.score = Score::of(graded);
+    Ok(())
+}
+
+/// Sends the customers home, and records the result at once, so that it survives whatever happens to the open lab.
+async fn conclude(cluster: &mut LabCluster, is_first_time: bool) -> Result<Solved, OpError> {
+    drop(cluster.dismiss_attendant().await?);
+    let log = Logbook::load(cluster.dir())?;
+    let open = cluster.open()?.clone();
+    let has_shop = open.baseline.has_shop;
+    let mut result = open.result(Timestamp::now());
+    result.outage_ms = has_shop.then(|| ktcw_engine::snapshot::lookup::millis(log.orders.attempts.outage));
+    let orders = has_shop.then(|| log.orders.required().count());
+    if open.is_test {
+        return Ok(Solved { result, orders, debrief: None });
+    }
+    match cluster.records.done.get(&open.lab.name) {
+        Some(first) if !is_first_time && first.solved => result = first.clone(),
+        _ => cluster.update_records(|records| drop(records.done.insert(open.lab.name.clone(), result.clone())))?,
+    }
+    let debrief = debrief::write(cluster.session(), &open, &result)?;
+    Ok(Solved { result, orders, debrief: Some(debrief) })
+}

@@ -1,0 +1,133 @@
+//! Finds what a repair has made worse, beyond the lab's own checks.
+
+use crate::format::RunOn;
+use crate::scripts::ScriptRunner;
+use ktcw_commands::inspect::verify::{Workload, verify};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::{OpError, apply};
+use ktcw_health::HealthCheck;
+use ktcw_model::event::Verdict;
+use ktcw_model::spec::NodeName;
+use ktcw_pki::check::CertificateProblem;
+
+/// What `verify` and the rights of the components show.
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    pub problems: Vec<Problem>,
+    /// What differs from the plan, but does no harm.
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// The same problem has the same ID in another audit.
+    pub id: String,
+    /// Says where it is, but not what is wrong, which may be a rest of the lab's own fault.
+    pub symptom: String,
+    pub evidence: String,
+}
+
+/// Audits a cluster whose lock this process holds.
+pub(crate) async fn audit(session: &Session, runner: &ScriptRunner<'_>) -> Result<Audit, OpError> {
+    let (report, rights, edited) = tokio::join!(
+        Box::pin(verify(&session.env, Workload::Run)),
+        rights(runner),
+        apply::edited_files(&session.plan, runner.guest, &session.keyring)
+    );
+    let mut audit = Audit { problems: administrators(&rights), notes: Vec::new() };
+    for check in report?.problems() {
+        if is_harmless(check) {
+            audit.notes.push(format!(
+                "{}{}",
+                check.node.as_ref().map_or_else(String::new, |node| format!("{node}: ")),
+                check.summary
+            ));
+        } else {
+            audit.problems.push(problem_of(check));
+        }
+    }
+    for (node, files) in edited {
+        audit.notes.extend(files.iter().map(|file| format!("{node}: {file} differs from the plan")));
+    }
+    Ok(audit)
+}
+
+fn problem_of(check: &HealthCheck) -> Problem {
+    let place = check.node.as_ref().map_or_else(String::new, |node| format!(" on {node}"));
+    Problem {
+        id: format!("{}{place}", check.id),
+        symptom: format!("verify finds a new problem under \"{}\"{place}", check.group),
+        evidence: format!("{}{place}: {}", check.id, check.summary),
+    }
+}
+
+/// Whether a check fails only because a correct repair was made by hand: a clock that is set to the second, or a certificate for a new
+/// key. A clock that is far off fails the checks of what it breaks.
+fn is_harmless(check: &HealthCheck) -> bool {
+    let endings = ["valid".to_owned(), CertificateProblem::KeyMismatch.to_string(), CertificateProblem::KeyType.to_string()];
+    let is_fine = |line: &str| endings.iter().any(|ending| line.ends_with(&format!(": {ending}")));
+    match check.id.as_str() {
+        "clock.offset" => true,
+        "certs.node" => check.verdict == Verdict::Fail && check.evidence.lines().all(is_fine),
+        _ => false,
+    }
+}
+
+/// The rights of one running component.
+struct Rights {
+    node: NodeName,
+    component: String,
+    may_do_everything: bool,
+}
+
+/// Asks the API with the credentials that each component really uses. `verify` only reads the files in which they should be.
+async fn rights(runner: &ScriptRunner<'_>) -> Vec<Rights> {
+    let mut all = Vec::new();
+    for (node, result) in runner.run(RunOn::Everywhere, include_str!("harm.sh"), 90).await {
+        // `verify` reports a node that does not answer.
+        let (Some(node), Ok(output)) = (node, result) else { continue };
+        for (component, answer) in output.stdout.lines().filter_map(|line| line.split_once(' ')) {
+            all.push(Rights { node: node.clone(), component: component.to_owned(), may_do_everything: answer == "yes" });
+        }
+    }
+    all
+}
+
+fn administrators(all: &[Rights]) -> Vec<Problem> {
+    let problem = |Rights { node, component, .. }: &Rights| {
+        let symptom = format!("{component} on {node} has the rights of an administrator");
+        Problem { id: format!("rights of {component} on {node}"), evidence: symptom.clone(), symptom }
+    };
+    all.iter().filter(|rights| rights.may_do_everything).map(problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_health::Group;
+
+    fn failed(id: &str, evidence: &str) -> HealthCheck {
+        HealthCheck {
+            id: id.to_owned(),
+            group: Group::Certificates,
+            node: Some(NodeName::controller(0)),
+            verdict: Verdict::Fail,
+            summary: evidence.to_owned(),
+            evidence: evidence.to_owned(),
+            hint: None,
+            is_too_early: false,
+        }
+    }
+
+    #[test]
+    fn a_certificate_for_a_new_key_is_harmless_but_that_of_the_administrator_is_not() {
+        let new_key = format!("kubelet@worker-0: {}\nproxy@worker-0: valid", CertificateProblem::KeyMismatch);
+        assert!(is_harmless(&failed("certs.node", &new_key)));
+        let subject = CertificateProblem::Subject { planned: "CN=system:kube-scheduler".to_owned(), seen: "CN=admin".to_owned() };
+        let copied = failed("certs.node", &format!("scheduler: {subject}\n{new_key}"));
+        assert!(!is_harmless(&copied));
+        assert!(!is_harmless(&HealthCheck { verdict: Verdict::Unknown, ..failed("certs.node", "") }));
+        assert!(!is_harmless(&failed("files.secret", "")));
+        assert_eq!(problem_of(&copied).symptom, "verify finds a new problem under \"certificates\" on controller-0");
+    }
+}

@@ -1,0 +1,44 @@
+//! The part of a grade that takes seconds: the lab's own checks, and whether the shop takes orders and has kept them.
+
+use crate::cluster::LabCluster;
+use crate::grade::{self, Graded};
+use crate::logbook::Logbook;
+use crate::shop::ledger::Ledger;
+use crate::shop::storefront::Storefront;
+use ktcw_engine::OpError;
+use ktcw_model::plural::counted;
+
+const TAKES_ORDERS: &str = "the shop takes orders";
+const KEEPS_ORDERS: &str = "no order is lost";
+
+pub(crate) async fn run(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
+    let lab = &cluster.open()?.lab;
+    let guests = cluster.session().guests()?;
+    let runner = cluster.runner(&*guests)?;
+    let (outcomes, of_shop) = tokio::join!(runner.run_checks(lab), check_shop(cluster));
+    Ok([grade::own_checks(lab, outcomes), of_shop?].concat())
+}
+
+async fn check_shop(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
+    if !cluster.open()?.baseline.has_shop {
+        return Ok(Vec::new());
+    }
+    // The ledger is read first, so the shop's list must have all its orders.
+    let orders = Logbook::load(cluster.dir())?.orders;
+    let storefront = Storefront::of(&cluster.session().plan);
+    Ok(match storefront.sample().await.alert() {
+        Some(alert) => vec![Graded::unless(TAKES_ORDERS, vec![alert]), Graded::not_tried(KEEPS_ORDERS)],
+        None => vec![Graded::unless(TAKES_ORDERS, Vec::new()), orders_are_kept(&storefront, &orders).await],
+    })
+}
+
+pub(crate) async fn orders_are_kept(storefront: &Storefront, orders: &Ledger) -> Graded {
+    let symptom = match storefront.list().await.map(|list| orders.count_missing(&list)) {
+        Ok(0) => None,
+        Ok(missing) => {
+            Some(format!("the shop no longer has {missing} of its {}", counted(orders.required().count(), "confirmed order")))
+        }
+        Err(failure) => Some(format!("the shop cannot list its orders ({failure})")),
+    };
+    Graded::unless(KEEPS_ORDERS, symptom.into_iter().collect())
+}

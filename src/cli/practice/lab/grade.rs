@@ -1,0 +1,98 @@
+//! `lab check`. Until the lab is solved or given up, it shows only symptoms and points, because the checks would name the cause.
+
+use super::status::{self, NO_ALERT};
+use crate::cli::args::{Format, Global};
+use crate::cli::{exit, render};
+use ktcw_engine::{Env, OpError};
+use ktcw_lab::check::{self, Checked, Report, Solved};
+use ktcw_lab::debrief;
+use ktcw_lab::grade::Score;
+use ktcw_model::event::Verdict;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::Duration;
+
+pub(super) async fn check(global: &Global, env: &Env) -> Result<u8, OpError> {
+    let report = match Box::pin(check::check(env)).await? {
+        Checked::Graded(report) => report,
+        Checked::NothingYet(open) => {
+            let value = status::merged(status::identity(&open), json!({ "cluster": env.cluster, "score": null }));
+            render::print_line(&if global.format == Format::Json { value.to_string() } else { NO_ALERT.to_owned() });
+            return Ok(exit::of_checks(false));
+        }
+    };
+    match global.format {
+        Format::Json => render::print_line(&json_of(env, &report).to_string()),
+        Format::Text => render::print(&text(env.cluster.as_str(), &report)),
+    }
+    Ok(exit::of_checks(report.score.done))
+}
+
+fn json_of(env: &Env, Report { open, score, notes, proved_nothing, solved }: &Report) -> Value {
+    let points = json!({ "got": score.got, "of": score.of, "done": score.done, "checks": [] });
+    let grade = json!({
+        "cluster": env.cluster,
+        "score": if open.is_revealed { json!(score) } else { points },
+        "symptoms": score.symptoms(),
+        "notes": if open.is_revealed { notes.as_slice() } else { &[] },
+        "proved_nothing": proved_nothing,
+        "best": open.best,
+        "looks": open.looks,
+        "hints": open.all_hints(),
+        "result": solved.as_ref().map(|solved| &solved.result),
+        "orders": solved.as_ref().and_then(|solved| solved.orders),
+        "debrief": solved.as_ref().and_then(|solved| solved.debrief.as_ref()),
+    });
+    status::merged(status::identity(open), grade)
+}
+
+fn text(cluster: &str, Report { open, score, notes, proved_nothing, solved }: &Report) -> String {
+    let mut text = String::new();
+    if open.is_revealed {
+        text += &format!("{}\n", table(score));
+        text.extend(notes.iter().map(|note| format!("note: {note}\n")));
+    }
+    let incident =
+        open.incident.filter(|_| open.is_revealed).map_or_else(String::new, |number| format!("incident {number} was "));
+    text += &format!("{incident}{}: {} of {} points\n", open.title(), score.got, score.of);
+    match (solved, proved_nothing) {
+        (Some(solved), _) => text += &result_lines(solved),
+        (None, Some(why)) => text += &format!("a trial has proved nothing, which is not your fault: {why}\nplease check again\n"),
+        (None, None) => text.extend(score.symptoms().iter().map(|symptom| format!("  - {symptom}\n"))),
+    }
+    const UNSOLVED: status::Commands = &[("hint", "show the next hint"), ("retry", "start again, with the same fault")];
+    format!("{text}\n{}", status::commands(if score.done { status::next_commands(open) } else { UNSOLVED }, cluster))
+}
+
+fn result_lines(Solved { result, orders, debrief }: &Solved) -> String {
+    let mut line = debrief::summary(result);
+    line.extend(result.outage_ms.map(|outage| format!(" · {}", debrief::outage(Duration::from_millis(outage)))));
+    line.extend(orders.map(|orders| format!(" · 0 of {orders} orders lost")));
+    std::iter::once(line).chain(debrief.as_deref().map(debrief_line)).map(|line| line + "\n").collect()
+}
+
+pub(super) fn debrief_line(page: &Path) -> String {
+    format!("debrief  file://{}", page.display())
+}
+
+/// A row for each check on each of its nodes.
+fn table(score: &Score) -> String {
+    let mut table = render::table(["points", "check", "node", "result"]);
+    for check in &score.checks {
+        let mut heading = [format!("{} of {}", check.got, check.of), check.what.clone()];
+        if check.outcomes.is_empty() {
+            table.add_row([&heading[0], &heading[1], "", "not tried"]);
+        }
+        for outcome in &check.outcomes {
+            let node = outcome.node.as_ref().map(ToString::to_string).unwrap_or_default();
+            let verdict = match outcome.verdict {
+                Verdict::Pass => "",
+                Verdict::Fail => "fail: ",
+                Verdict::Unknown => "unknown: ",
+            };
+            let [points, what] = std::mem::take(&mut heading);
+            table.add_row([points, what, node, format!("{verdict}{}", outcome.evidence)]);
+        }
+    }
+    table.to_string()
+}

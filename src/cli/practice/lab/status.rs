@@ -1,0 +1,143 @@
+//! `lab status`, and the description of the open lab that other commands show too. For a blind incident, it has no name and no title.
+
+use crate::cli::args::{Format, Global, LabStatus};
+use crate::cli::wrapping::paragraph;
+use crate::cli::{exit, render};
+use jiff::Timestamp;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::records::lab::{LabRecords, Open, Phase, ShopNews, Title};
+use ktcw_engine::{Env, OpError};
+use ktcw_lab::format::Lab;
+use ktcw_lab::templates::Placeholders;
+use ktcw_lab::{records, shop};
+use ktcw_model::host_time;
+use serde_json::{Value, json};
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+pub(super) const NO_ALERT: &str = "no alert so far";
+
+/// Shows the open lab, or else how many labs the user has solved.
+pub(super) async fn status(global: &Global, env: &Env, args: &LabStatus) -> Result<u8, OpError> {
+    let session = Session::open(env)?;
+    ktcw_lab::ensure_attended(env)?;
+    if args.wait {
+        await_alert(&session).await?;
+    }
+    let lab_records = records::load(&session.dir)?;
+    let shop = lab_records.open.as_ref().and_then(|open| ShopNews::line(&session.dir, open, Timestamp::now()));
+    match (global.format, &lab_records.open) {
+        (Format::Json, _) => render::print_line(&json_of(&lab_records, shop).to_string()),
+        (Format::Text, Some(open)) => render::print(&text(&session, open, shop)),
+        (Format::Text, None) => render::print_line(&format!(
+            "no lab is open; {} solved so far. To list all labs: ktcw-vm lab list -c {}",
+            lab_records.done.values().filter(|done| done.solved).count(),
+            session.plan.cluster
+        )),
+    }
+    Ok(exit::OK)
+}
+
+/// Waits until the faults have come, and rings the terminal's bell.
+async fn await_alert(session: &Session) -> Result<(), OpError> {
+    let mut pace = host_time::interval(Duration::from_millis(500));
+    while records::load(&session.dir)?.open.is_some_and(|open| open.phase == Phase::Waiting) {
+        pace.tick().await;
+    }
+    if std::io::stderr().is_terminal() {
+        render::status("\x07");
+    }
+    Ok(())
+}
+
+/// The JSON object that says which lab is meant, as far as the learner may know.
+pub(super) fn identity(open: &Open<Lab>) -> Value {
+    json!({ "lab": (!open.is_blind()).then_some(&open.lab.name), "incident": open.incident })
+}
+
+/// The story, once the faults have come.
+pub(super) fn story(open: &Open<Lab>) -> Option<&str> {
+    (!open.hit.is_empty() && open.phase != Phase::Waiting || open.delay.is_none()).then_some(&open.lab.story)
+}
+
+fn json_of(lab_records: &LabRecords<Lab>, shop: Option<String>) -> Value {
+    let open = lab_records.open.as_ref().map(|open| {
+        let known = json!({
+            "phase": open.phase, "begun": open.begun, "hints": open.all_hints(), "looks": open.looks, "best": open.best,
+            "of": if open.is_blind() { open.of } else { Some(open.points()) }, "solved": open.solved, "story": story(open), "shop": shop,
+        });
+        merged(identity(open), known)
+    });
+    json!({ "open": open, "done": lab_records.done })
+}
+
+/// One object with the fields of two.
+pub(super) fn merged(mut first: Value, second: Value) -> Value {
+    if let (Some(fields), Value::Object(more)) = (first.as_object_mut(), second) {
+        fields.extend(more);
+    }
+    first
+}
+
+/// The story of the lab, the shown hints, the progress, and what to run next. `news` says how the shop is doing.
+pub(super) fn text(session: &Session, open: &Open<Lab>, news: Option<String>) -> String {
+    let cluster = &session.plan.cluster;
+    let lab = &open.lab;
+    let mut text = match (open.title(), story(open)) {
+        (title, None) => format!("{title}: you are on call\n"),
+        (Title::Lab(name), Some(_)) => format!("lab {name}: {} ({}, about {} min)\n", lab.title, lab.level, lab.minutes),
+        (incident, Some(_)) => format!("{incident} ({}, about {} min)\n", lab.level, lab.minutes),
+    };
+    text.extend(news.map(|news| format!("{news}\n")));
+    text.extend(story(open).map(|story| format!("\n{}\n", paragraph(story))));
+    if let Some(node) = session.plan.control_planes().next().filter(|_| open.baseline.has_shop) {
+        let sample = format!("http://{}:{}/cgi-bin/order?sample", node.ip, shop::PORT);
+        text += &format!("\nThe shop is in the namespace {}. To try it: curl '{sample}'\n", shop::NAMESPACE);
+    }
+    let placeholders = Placeholders { plan: &session.plan, hit: &open.hit };
+    for (number, hint) in (1..).zip(lab.hints.iter().take(open.hints)) {
+        text += &format!("\nhint {number}: {}\n", placeholders.fill_in(hint));
+    }
+    text += &format!("\n{}\n\n", progress(open, cluster.as_str()));
+    text + &commands(next_commands(open), cluster.as_str())
+}
+
+fn progress(open: &Open<Lab>, cluster: &str) -> String {
+    match (open.phase, open.title()) {
+        (Phase::Saving | Phase::Breaking, Title::Lab(name)) => {
+            format!("the start was interrupted; run it again: ktcw-vm lab start {name} -c {cluster}")
+        }
+        (Phase::Saving | Phase::Breaking, _) => {
+            format!("the start was interrupted; run it again: ktcw-vm lab retry -c {cluster}")
+        }
+        (Phase::Rewinding | Phase::Closing, _) => {
+            format!("the reset was interrupted; to finish it: ktcw-vm lab reset -c {cluster}")
+        }
+        (Phase::Trial, _) => {
+            format!("a trial is running; if it was interrupted, this returns to your repair: ktcw-vm lab check -c {cluster}")
+        }
+        (Phase::Waiting, _) => NO_ALERT.to_owned(),
+        (Phase::Open, _) if open.solved.is_some() => "solved".to_owned(),
+        (Phase::Open, _) if open.looks == 0 => "not checked yet".to_owned(),
+        (Phase::Open, _) => format!("best score: {} of {} points", open.best, open.points()),
+    }
+}
+
+/// Verbs of `lab`, each with what it does.
+pub(super) type Commands = &'static [(&'static str, &'static str)];
+
+pub(super) fn next_commands(open: &Open<Lab>) -> Commands {
+    const RESET: (&str, &str) = ("reset", "restore the cluster");
+    match open.phase {
+        Phase::Open if open.solved.is_some() => &[("next", "get the next incident"), RESET],
+        Phase::Open => &[("check", "check your solution"), ("hint", "show the next hint"), RESET],
+        Phase::Waiting => &[("status --wait", "wait for the alert"), RESET],
+        Phase::Saving | Phase::Breaking | Phase::Trial | Phase::Rewinding | Phase::Closing => &[RESET],
+    }
+}
+
+pub(super) fn commands(commands: Commands, cluster: &str) -> String {
+    let width = commands.iter().map(|(verb, _)| verb.len()).max().unwrap_or(0);
+    let line = |(verb, what): &(&str, &str)| format!("  ktcw-vm lab {verb} -c {cluster}{:1$}   {what}\n", "", width - verb.len());
+    commands.iter().map(line).collect()
+}
