@@ -94,6 +94,8 @@ fn the_leader_of_another_cluster_is_not_shown_as_ours() {
     let mut split = state();
     split.etcd_problems =
         vec!["the members belong to 2 different clusters: (controller-0, controller-1) and (controller-2)".to_owned()];
+    let quorum = Quorum { standing: Standing::Held, present: 2, voters: 3, needed: 2, has_alarm: false };
+    split.quorum = Some(Headline::new(Some(quorum), Signs { api_answers: true, runs_pods: true }));
     let ours = split.nodes[1].etcd.value().expect("an answer").clone();
     split.nodes[2].etcd = Reading::Value(Etcd { foreign: true, term: 9, index: 5000, ..ours });
     assert_eq!(changes(&state(), &split), Vec::<String>::new(), "our leader has not changed");

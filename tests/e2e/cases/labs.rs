@@ -38,6 +38,7 @@ solution = [{{ why = "f", run = ["ktcw-vm ssh {{hit}} -- '{solution}'"] }}]
 
 /// The built-in labs are the healthy twins.
 pub(crate) fn lab_test_finds_each_kind_of_bad_lab(rig: &Rig) {
+    forget_progress(rig);
     let place = tempfile::tempdir().expect("a directory");
     let heals = "touch /root/broken; systemd-run --on-active 15 --timer-property AccuracySec=1 rm -f /root/broken";
     let files = [
@@ -78,11 +79,12 @@ fn probe(url: &str, dilation: u64, is_over: &AtomicBool) -> f64 {
     let began = Instant::now();
     let mut results = Vec::new();
     std::thread::scope(|scope| {
-        while !is_over.load(Ordering::Relaxed) && began.elapsed() < host_time(PATIENCE * 4) {
+        while !is_over.load(Ordering::Relaxed) && began.elapsed() < host_time(PATIENCE * 2) {
             results.push((Instant::now(), scope.spawn(|| curl(2, &["--fail", url]).code == 0)));
             std::thread::sleep(host_time(Duration::from_millis(500)));
         }
-        let results: Vec<(Instant, bool)> = results.drain(..).map(|(sent, answer)| (sent, answer.join().expect("curl"))).collect();
+        let results: Vec<(Instant, bool)> =
+            results.drain(..).map(|(sent, answer)| (sent, answer.join().expect("curl"))).collect();
         let failed = results.windows(2).filter(|pair| !pair[0].1).map(|pair| (pair[1].0 - pair[0].0).as_secs_f64());
         failed.sum::<f64>() / dilation as f64
     })
@@ -98,10 +100,24 @@ fn assert_names_nothing(rig: &Rig, name: &str, started: &Finished) {
     seen += &rig.on_each(&rig.nodes(), "journalctl --no-pager; nft list ruleset; find /etc /run /var/tmp /root").concat();
     seen += &rig.run(&["etcdctl", "get", "", "--prefix", "--keys-only"]).exits(0).out;
     assert_eq!(seen.lines().find(|line| line.contains(name)), None);
-    command("grep", &["-r", name, &rig.dir().display().to_string()]).exits(1);
+}
+
+/// How often each file in the cluster's directory names a lab. Earlier tests may have played it.
+fn mentions_on_the_host(rig: &Rig, name: &str) -> Vec<String> {
+    let counts = command("grep", &["--recursive", "--count", name, &rig.dir().display().to_string()]).out;
+    let mut files: Vec<String> = counts.lines().filter(|line| !line.ends_with(":0")).map(str::to_owned).collect();
+    files.sort();
+    files
+}
+
+/// The progress is not a part of the snapshot from which each test starts.
+fn forget_progress(rig: &Rig) {
+    command("rm", &["-f", &rig.dir().join("labs.json").display().to_string()]).exits(0);
 }
 
 pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &Rig) {
+    forget_progress(rig);
+    let mentions = mentions_on_the_host(rig, "kube-proxy-rules");
     step("the fault comes later, so that a probe sees all of it");
     let started = rig.run(&["lab", "start", "--random", "--topic", "network", "--in", "8s-12s"]).exits(0).mentions("incident 1");
     let url = started.out.split('\'').nth(1).expect("the shop's address");
@@ -114,6 +130,7 @@ pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &R
         await_symptom(rig, "100 % of the shop's orders fail");
         rig.run(&["top", "--once"]).mentions("of the shop's orders have failed in the last minute");
         assert_names_nothing(rig, "kube-proxy-rules", &started);
+        assert_eq!(mentions_on_the_host(rig, "kube-proxy-rules"), mentions);
         rig.run(&["lab", "hint"]).exits(0);
         step("a repair that is not the lab's own");
         let planned = rig.run(&["plan", "--show", "worker-0:/etc/containers/systemd/kube-proxy.container"]).exits(0).out;
@@ -145,7 +162,12 @@ fn counted_seconds(rig: &Rig) -> f64 {
 }
 
 pub(crate) fn a_repair_that_harms_or_loses_orders_is_never_solved(rig: &Rig) {
-    let on_controller = |line: &str| rig.on("controller-0", &format!("cd /etc/kubernetes && {line} && systemctl daemon-reload && systemctl restart kube-scheduler"));
+    let on_controller = |line: &str| {
+        rig.on(
+            "controller-0",
+            &format!("cd /etc/kubernetes && {line} && systemctl daemon-reload && systemctl restart kube-scheduler"),
+        )
+    };
     rig.run(&["lab", "start", "scheduler-kubeconfig"]).exits(0).mentions("lab scheduler-kubeconfig");
     let unsolved = rig.run(&["lab", "check"]).exits(3).mentions("new pods stay Pending");
     step(&format!("the check of the broken cluster took {:.1} s", unsolved.took.as_secs_f64()));
@@ -153,7 +175,9 @@ pub(crate) fn a_repair_that_harms_or_loses_orders_is_never_solved(rig: &Rig) {
     step("the administrator's kubeconfig, as a copy and as an argument");
     on_controller("cp scheduler.kubeconfig /root/old && cp admin.kubeconfig scheduler.kubeconfig");
     await_symptom(rig, "under \"certificates\" on controller-0");
-    on_controller("cp /root/old scheduler.kubeconfig && sed -i s/scheduler.kubeconfig/admin.kubeconfig/ /etc/containers/systemd/kube-scheduler.container");
+    on_controller(
+        "cp /root/old scheduler.kubeconfig && sed -i s/scheduler.kubeconfig/admin.kubeconfig/ /etc/containers/systemd/kube-scheduler.container",
+    );
     await_symptom(rig, "kube-scheduler on controller-0 has the rights of an administrator");
 
     step("a pause does not count, and the customers come back after stop and start");

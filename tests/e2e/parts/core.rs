@@ -143,8 +143,18 @@ fn smallest(members: u8, workers: u8) -> &'static Shape {
 
 fn incidents() -> Vec<Test> {
     vec![
-        on(PAIR, 8.0, labs::a_blind_incident_names_nothing_and_reports_the_true_outage).proves(&["lab start", "lab status", "lab hint", "lab check"]),
-        on(PAIR, 15.0, labs::a_repair_that_harms_or_loses_orders_is_never_solved).proves(&["lab retry", "lab solution", "lab next", "lab reset"]),
+        on(PAIR, 8.0, labs::a_blind_incident_names_nothing_and_reports_the_true_outage).proves(&[
+            "lab start",
+            "lab status",
+            "lab hint",
+            "lab check",
+        ]),
+        on(PAIR, 15.0, labs::a_repair_that_harms_or_loses_orders_is_never_solved).proves(&[
+            "lab retry",
+            "lab solution",
+            "lab next",
+            "lab reset",
+        ]),
         on(PAIR, 15.0, labs::a_failed_or_killed_trial_costs_the_learner_nothing),
         on(PAIR, 10.0, labs::lab_test_finds_each_kind_of_bad_lab),
     ]

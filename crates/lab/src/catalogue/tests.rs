@@ -37,8 +37,20 @@ fn every_lab_file_is_built_in_and_has_enough_hints_steps_and_checks() {
 /// Faults of drills are left out because their tables, keys and files are named after ktcw-vm.
 #[test]
 fn nothing_that_a_learner_can_see_names_the_lab_or_its_cause() {
-    const CAUSES: [&str; 12] =
-        ["quorum", "kubeconfig", "kube-proxy", "clock", "upgrade", "disk", "space", "firewall", "certificate", "enabled", "peer", "database"];
+    const CAUSES: [&str; 12] = [
+        "quorum",
+        "kubeconfig",
+        "kube-proxy",
+        "clock",
+        "upgrade",
+        "disk",
+        "space",
+        "firewall",
+        "certificate",
+        "enabled",
+        "peer",
+        "database",
+    ];
     for lab in built_in() {
         let symptoms = lab.checks.iter().filter_map(|check| check.symptom.as_ref());
         for text in symptoms.chain([&lab.story]).chain(lab.trials.iter().map(|trial| &trial.what)) {
@@ -106,7 +118,8 @@ fn every_script_is_valid_bash() {
     let checker = Command::new("shellcheck").arg("--version").output().is_ok();
     for lab in built_in() {
         let faults = lab.faults.iter().filter_map(|step| step.run.as_ref());
-        for body in faults.chain(lab.checks.iter().map(|check| &check.run)).chain(lab.cleanups.iter().map(|cleanup| &cleanup.run)) {
+        for body in faults.chain(lab.checks.iter().map(|check| &check.run)).chain(lab.cleanups.iter().map(|cleanup| &cleanup.run))
+        {
             let script = placeholders.script(node, jiff::Timestamp::UNIX_EPOCH, body);
             let parsed = Command::new("bash").args(["-n", "-c", &script]).output().expect("bash");
             assert!(parsed.status.success(), "{}: {body}", lab.name);
@@ -228,13 +241,20 @@ fn all_problems_of_a_lab_are_reported_together() {
 fn unknown_certificates_and_placeholders_are_refused() {
     let expired = |lab: &mut Lab, row: &str| {
         lab.faults.truncate(1);
-        lab.faults[0] =
-            LabFault { run: None, drill: None, expire: Some(row.to_owned()), on: RunOn::Here, remember: None, ..lab.faults[0].clone() };
+        lab.faults[0] = LabFault {
+            run: None,
+            drill: None,
+            expire: Some(row.to_owned()),
+            on: RunOn::Here,
+            remember: None,
+            ..lab.faults[0].clone()
+        };
     };
     let message = wrong(|lab| expired(lab, "nonsense"));
     assert_eq!(wrong(|lab| expired(lab, "etcd-peer")), "");
-    let typed =
-        |line: &str| wrong(|lab| lab.solution = vec![Solved { why: "why".to_owned(), run: vec![line.to_owned()], each: None, variant: None }]);
+    let typed = |line: &str| {
+        wrong(|lab| lab.solution = vec![Solved { why: "why".to_owned(), run: vec![line.to_owned()], each: None, variant: None }])
+    };
     assert_eq!(typed("ktcw-vm ssh {hit} -- \"awk '{print}' a{b,c} ${HOME}\""), "");
     insta::assert_snapshot!([message, typed("ping {hitip}"), typed("ping {ip}")].join("\n"));
 }

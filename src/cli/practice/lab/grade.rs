@@ -25,7 +25,7 @@ pub(super) async fn check(global: &Global, env: &Env) -> Result<u8, OpError> {
         Format::Json => render::print_line(&json_of(env, &report).to_string()),
         Format::Text => render::print(&text(env.cluster.as_str(), &report)),
     }
-    Ok(exit::of_checks(report.score.done))
+    Ok(if report.proved_nothing.is_some() { exit::INVALID } else { exit::of_checks(report.score.done) })
 }
 
 fn json_of(env: &Env, Report { open, score, notes, proved_nothing, solved }: &Report) -> Value {

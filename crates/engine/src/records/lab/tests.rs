@@ -11,8 +11,7 @@ fn at() -> Timestamp {
 
 fn sample_records(phase: Phase) -> LabRecords {
     let lab = crate::samples::lab("lost-quorum");
-    let open =
-        Open::new(lab, phase, 1, at());
+    let open = Open::new(lab, phase, 1, at());
     LabRecords { open: Some(open), ..LabRecords::default() }
 }
 
@@ -197,6 +196,9 @@ fn a_later_attempt_does_not_take_a_solved_lab_away() {
     let mut lab_records = no_lab();
     assert_eq!(close(&mut lab_records, |open| *open = Open { is_test: true, looks: 1, ..open.clone() }), None);
     assert_eq!(close(&mut lab_records, |open| open.saw_solution = true), Some((false, true)));
-    assert_eq!(close(&mut lab_records, |open| *open = Open { solved: Some(at()), looks: 1, ..open.clone() }), Some((true, false)));
+    assert_eq!(
+        close(&mut lab_records, |open| *open = Open { solved: Some(at()), looks: 1, ..open.clone() }),
+        Some((true, false))
+    );
     assert_eq!(close(&mut lab_records, |open| open.hints = 1), Some((true, false)));
 }
