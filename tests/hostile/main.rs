@@ -158,7 +158,7 @@ fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSp
     let lab = catalogue::labs(None).expect("built in").into_iter().next().expect("one");
     let hit = vec![NodeName::controller(0)];
     let open = Open { hit, hints: 1, looks: 2, best: 3, ..Open::new(lab, Phase::Open, 7, now) };
-    dir.save_labs(&lock, &LabRecords { open: Some(open), done: BTreeMap::new() }).expect("saved");
+    dir.save_labs(&lock, &LabRecords { open: Some(open), done: BTreeMap::new(), incidents: 4 }).expect("saved");
     for (target, name, file) in [
         ("spec", "small", "cluster.json"),
         ("plan", "small", "plan.json"),

@@ -18,13 +18,13 @@ use crate::unattended::unattended;
 use jiff::Timestamp;
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::observe::observer::Observer;
-use ktcw_engine::power::state::ClusterPower;
+use ktcw_engine::power::state::{ClusterPower, Power};
 use ktcw_engine::records::lab::{Open, Phase, ShopNews};
 use ktcw_engine::{Env, Kind, OpError};
 use ktcw_fault::model::clock::At;
 use ktcw_judge::history::note::Note;
 use ktcw_model::cluster_time::{self, sleep};
-use ktcw_model::host_time;
+use ktcw_model::{host_time, wait};
 use ktcw_state::{ClusterDir, LabPost};
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -35,6 +35,10 @@ use std::time::Duration;
 const BEAT: Duration = Duration::from_secs(1);
 /// How often the lab's record is read, in real time. Commands wait this long for the process to end.
 const RECORD_POLL: Duration = Duration::from_millis(150);
+/// For how long libvirt may fail before this process ends.
+const LIBVIRT_PATIENCE: Duration = Duration::from_secs(60);
+/// For how long faults that are due wait for a healthy cluster. They hold the cluster's lock meanwhile.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before faults that are due get another try.
 const STRIKE_RETRY: Duration = Duration::from_secs(5);
 
@@ -52,12 +56,13 @@ pub async fn attend(env: &Env) -> Result<(), OpError> {
     };
     let Some(open) = attended_lab(dir) else { return Ok(()) };
     let attendant = Attendant::new(&observer, post, open)?;
-    tokio::select! {
-        () = attendant.await_dismissal() => attendant.note_last_changes().await?,
-        ended = attendant.work_while_vms_exist() => ended?,
+    let ended = tokio::select! {
+        () = attendant.await_dismissal() => attendant.note_last_changes().await,
+        ended = attendant.work_while_vms_exist() => ended,
         never = attendant.strike_when_due() => match never {},
-    }
-    if dir.path().exists() { attendant.save() } else { Ok(()) }
+    };
+    // `down` may have deleted the directory.
+    if dir.path().exists() { ended.and(attendant.save()) } else { Ok(()) }
 }
 
 /// The open lab, if it asks for this process.
@@ -142,10 +147,15 @@ impl<'a> Attendant<'a> {
         self.changes.borrow_mut().add(Note { at: self.elapsed.get(), text });
     }
 
+    async fn power(&self) -> Result<Power, OpError> {
+        let ask = || async { self.observer.vms().await.map(|(power, _)| power).map_err(|error| error.message) };
+        wait::retry("libvirt", LIBVIRT_PATIENCE, ask).await.map_err(OpError::host)
+    }
+
     /// Works while a VM runs, waits while they are paused, and returns when all are off. Only the first of these times counts.
     async fn work_while_vms_exist(&self) -> Result<(), OpError> {
         loop {
-            let (power, _) = self.observer.vms().await?;
+            let power = self.power().await?;
             if matches!(power.summary(), ClusterPower::Off | ClusterPower::Absent) {
                 return Ok(());
             }
@@ -166,7 +176,7 @@ impl<'a> Attendant<'a> {
     async fn keep_time(&self, clock: Stopwatch) -> Result<(), OpError> {
         loop {
             sleep(BEAT).await;
-            let runs = self.observer.vms().await?.0.runs();
+            let runs = self.power().await?.runs();
             self.elapsed.set(clock.now());
             // A full disk must not send the customers home. The next save has everything again.
             let _ = self.save();
@@ -225,6 +235,7 @@ impl<'a> Attendant<'a> {
         if cluster.open()?.hit.is_empty() {
             cluster.locked.check_vms(Command::StartLab, &cluster.locked.vms.power().await?)?;
             let context = cluster.context()?;
+            cluster_time::timeout(SETTLE_TIMEOUT, context.settle()).await.map_err(OpError::failed)??;
             result = inject_faults(&mut cluster, &context).await;
         }
         // Targets in this phase mean that an injection has failed, or was killed. Only a restore can undo it.

@@ -4,7 +4,7 @@
 //! the lab's checks and the shop ─► verify finds nothing new ─► trials
 //! ```
 
-use crate::cluster::LabCluster;
+use crate::cluster::{LabCluster, ensure_attended};
 use crate::debrief;
 use crate::format::Lab;
 use crate::grade::{Graded, Score};
@@ -70,12 +70,10 @@ pub struct Solved {
 pub async fn check(env: &Env) -> Result<Checked, OpError> {
     // This needs no lock, which the faults have while they come.
     if let Some(open) = records::load(&Session::open(env)?.dir)?.open.filter(|open| open.phase == Phase::Waiting) {
-        return Ok(Checked::NothingYet(open));
+        return ensure_attended(env).map(|()| Checked::NothingYet(open));
     }
     let mut cluster = lock(env)?;
-    if cluster.open()?.phase == Phase::Trial {
-        trial::return_after_interruption(&mut cluster).await?;
-    }
+    trial::recover(&mut cluster).await?;
     if cluster.open()?.solved.is_none() {
         // A check that was killed may have sent the customers home.
         cluster.call_attendant()?;

@@ -98,6 +98,11 @@ impl LabCluster {
             .any(|(known, record)| known == name && record.as_ref().is_ok_and(|record| record.state == State::Complete)))
     }
 
+    /// Whether the snapshot exists in any state. If the snapshots cannot be listed, it may.
+    pub(crate) fn has_any_record_of(&self, name: &str) -> bool {
+        self.dir().load_snapshots::<SnapshotRecord>().map_or(true, |all| all.iter().any(|(known, _)| known == name))
+    }
+
     pub(crate) async fn save_snapshot(&self, name: &str, note: String, checks: Checks) -> Result<Saved, OpError> {
         save_opened(&self.locked, &SaveRequest { name: parsed(name)?, note: Some(note), keeper: Keeper::Program, checks }).await
     }

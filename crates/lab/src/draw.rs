@@ -153,12 +153,12 @@ mod tests {
         Wish { choice: Choice::Random { among, level, topic }, seed: Some(seed), delay: None }
     }
 
-    fn drawn(wish: &Wish, records: &LabRecords<Lab>, members: u8, workers: u8) -> Result<Open<Lab>, OpError> {
+    fn drawn(wish: &Wish, records: &LabRecords<Lab>, members: u64, workers: u64) -> Result<Open<Lab>, OpError> {
         draw(wish, records, &samples::plan("ktcw", members, workers, Accel::Tcg), Timestamp::UNIX_EPOCH)
     }
 
     /// What a hundred seeds draw.
-    fn all(wish: &Wish, records: &LabRecords<Lab>, members: u8, workers: u8) -> Vec<Open<Lab>> {
+    fn all(wish: &Wish, records: &LabRecords<Lab>, members: u64, workers: u64) -> Vec<Open<Lab>> {
         let plan = samples::plan("ktcw", members, workers, Accel::Tcg);
         let of_seed =
             |seed| draw(&Wish { seed: Some(seed), ..wish.clone() }, records, &plan, Timestamp::UNIX_EPOCH).expect("a lab");

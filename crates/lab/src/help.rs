@@ -60,18 +60,15 @@ pub fn hint(env: &Env) -> Result<Hint, OpError> {
     Ok(next.map_or(Hint::NoMore { of }, |(number, hint)| Hint::Next { number, of, text: placeholders.fill_in(&hint) }))
 }
 
-/// Counts a run of `verify` or `doctor --running` as a hint, if a blind incident is open. It does nothing if the cluster or its lab
-/// records cannot be read, because those commands must work then too.
-///
-/// # Errors
-/// `Kind::Busy` if another command works on the cluster, so that the hint cannot be recorded.
-pub fn count_as_hint(env: &Env) -> Result<(), OpError> {
+/// Counts a command that diagnoses or repairs the cluster as a hint, if a blind incident is open. It does nothing if the cluster is
+/// busy or its lab records cannot be used, because those commands must work then too.
+pub fn count_as_hint(env: &Env) {
     let open = ClusterDir::open(&env.state_dir, &env.cluster).ok().and_then(|dir| records::load(&dir).ok()?.open);
-    if open.is_some_and(|open| open.is_blind() && open.phase == Phase::Open) {
-        let (open, ()) = record(env, "lab hint", |open| open.verifications = open.verifications.saturating_add(1))?;
+    if open.is_some_and(|open| open.is_blind() && open.phase == Phase::Open)
+        && let Ok((open, ())) = record(env, "lab hint", |open| open.verifications = open.verifications.saturating_add(1))
+    {
         env.status(&format!("note: this counts as a hint in {}", open.title()));
     }
-    Ok(())
 }
 
 /// The answer to `lab solution`.
@@ -96,9 +93,10 @@ pub fn solution(env: &Env, labs: Option<&Path>, name: Option<&str>) -> Result<So
     if let Some(name) = name.filter(|name| open.as_ref().is_none_or(|open| open.is_blind() || open.lab.name != *name)) {
         let lab = found(labs, name)?.lab;
         // The answer is the same for every name, so it does not show whether a guess was right.
-        if open.is_some_and(|open| open.is_blind()) {
-            record(env, "lab solution", |open| open.saw_solution |= open.lab.name == name)?;
-        }
+        let (session, lock) = session.lock("lab solution", |_| Ok(()))?;
+        let mut lab_records = records::load(&session.dir)?;
+        lab_records.note_look_at_solution(lab.clone(), Timestamp::now());
+        session.dir.save_labs(&lock, &lab_records)?;
         return Ok(Solution { session, lab, hit: Vec::new(), debrief: None });
     }
     let (open, ()) = record(env, "lab solution", |open| {

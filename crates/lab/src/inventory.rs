@@ -1,7 +1,7 @@
 //! Lists the files, services and firewall tables of the nodes, and says what has changed between two such lists.
 
 use crate::format::RunOn;
-use crate::scripts::ScriptRunner;
+use crate::scripts::{ScriptRun, ScriptRunner};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ pub(crate) async fn of_nodes(runner: &ScriptRunner<'_>, depth: Depth) -> BTreeMa
         Depth::Content => "content",
     };
     let runs = runner.run(RunOn::Everywhere, &format!("DEPTH={depth}\n{}", include_str!("inventory.sh")), TIMEOUT_S).await;
-    let of_node = |(node, result): crate::scripts::ScriptRun| {
+    let of_node = |(node, result): ScriptRun| {
         Some((node?, result.ok().filter(|output| output.ok).map(|output| Inventory::parse(&output.stdout))))
     };
     runs.into_iter().filter_map(of_node).collect()

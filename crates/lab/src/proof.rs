@@ -4,7 +4,7 @@
 use crate::catalogue::Entry;
 use crate::check::{self, Checked, Report};
 use crate::draw::{self, Choice, Wish};
-use crate::format::{Cheat, Lab, RunOn};
+use crate::format::{Cheat, Lab, LabCheck, RunOn};
 use crate::grade::{Graded, Score};
 use crate::inventory::{self, Depth, Inventory};
 use crate::lookup::refused;
@@ -143,7 +143,7 @@ impl Tester<'_> {
         if score.done {
             return Err(OpError::failed("it is solved before anything is done"));
         }
-        let is_free = |(check, graded): &(&crate::format::LabCheck, &Graded)| graded.has_passed() && !check.stays;
+        let is_free = |(check, graded): &(&LabCheck, &Graded)| graded.has_passed() && !check.stays;
         if let Some((check, _)) = lab.checks.iter().zip(&score.checks).find(is_free) {
             return Err(OpError::failed(format!(
                 "the check \"{}\" passes before anything is done; if it should, add stays = true",

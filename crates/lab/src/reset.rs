@@ -2,6 +2,7 @@
 //! After a crash at any point the next reset finishes it.
 
 use crate::cluster::LabCluster;
+use crate::format::Lab;
 use crate::lookup::refused;
 use crate::scripts::ensure_all_succeeded;
 use crate::shop::{self, installation};
@@ -80,7 +81,8 @@ pub(crate) async fn close(cluster: &mut LabCluster, ending: Ending, action: &str
     let open = cluster.open()?.clone();
     let snapshot = open.snapshot();
     let interrupted = open_restore(&cluster.dir().history()?);
-    let mixed = interrupted.is_some_and(|restore| restore.etcd_only || restore.snapshot == snapshot);
+    let mixed =
+        interrupted.is_some_and(|restore| restore.etcd_only || [&snapshot, open.trial_snapshot()].contains(&&*restore.snapshot));
     if open.phase == Phase::Trial && ending == Ending::Keep {
         // The cluster has the fault of the trial, and only the trial's snapshot has what the user wants to keep.
         return Err(refused(cluster.dir())(Refused::InTrial(open.title())));
@@ -117,17 +119,20 @@ pub(crate) async fn close(cluster: &mut LabCluster, ending: Ending, action: &str
 }
 
 impl Ended {
-    fn of(open: &Open<crate::format::Lab>) -> Ended {
+    fn of(open: &Open<Lab>) -> Ended {
         Ended { lab: open.lab.name.clone(), incident: open.incident, is_solved: open.solved.is_some(), debrief: None }
     }
 }
 
-/// Ends the attempt. A learner who gives up a blind incident still gets its debrief.
-pub(crate) fn end(cluster: &LabCluster) -> Result<Ended, OpError> {
-    let open = cluster.open()?;
-    let is_given_up = open.is_blind() && !open.hit.is_empty();
-    let debrief = is_given_up.then(|| debrief::write(cluster.session(), open, &open.result(Timestamp::now()))).transpose()?;
-    Ok(Ended { debrief, ..Ended::of(open) })
+/// Ends the attempt. A learner who gives up a blind incident still gets its debrief, which has the solution.
+pub(crate) fn end(cluster: &mut LabCluster) -> Result<Ended, OpError> {
+    let open = cluster.open()?.clone();
+    if !open.is_blind() || open.hit.is_empty() {
+        return Ok(Ended::of(&open));
+    }
+    cluster.update(|open| open.saw_solution = true)?;
+    let debrief = debrief::write(cluster.session(), &open, &open.result(Timestamp::now()))?;
+    Ok(Ended { debrief: Some(debrief), ..Ended::of(&open) })
 }
 
 /// Restores the baseline, and takes the shop out of it while the health checks run.

@@ -18,7 +18,6 @@ use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::observe::health::await_healthy;
 use ktcw_engine::records::lab::{Baseline, Open, Phase, Refused, StartFrom};
-use ktcw_engine::records::snapshot::SnapshotRecord;
 use ktcw_engine::snapshot::restore::{Verification, confirm_discard, restore_record};
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_engine::{Env, OpError};
@@ -156,7 +155,7 @@ async fn switch(
 async fn open_and_save(cluster: &mut LabCluster, open: Open<Lab>) -> Result<(), OpError> {
     const LEFT: &str = "No changes were made.";
     let snapshot = open.snapshot();
-    if cluster.dir().load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| *known == snapshot) {
+    if cluster.has_any_record_of(&snapshot) {
         return Err(OpError::usage(format!("snapshot {snapshot} already exists, but {} is not open", open.title()))
             .hint(format!("ktcw-vm snapshot delete {snapshot} -c {}", cluster.dir().name())));
     }
@@ -218,12 +217,7 @@ async fn prepare(cluster: &LabCluster) -> Result<Vec<String>, OpError> {
 /// may be complete if only resuming the VMs failed.
 async fn after_failed_save(cluster: &mut LabCluster, error: OpError) -> OpError {
     let Ok(open) = cluster.open().cloned() else { return error };
-    // If the snapshots cannot be listed, assume that it exists.
-    let has_snapshot = cluster
-        .dir()
-        .load_snapshots::<SnapshotRecord>()
-        .map_or(true, |all| all.iter().any(|(known, _)| *known == open.snapshot()));
-    if has_snapshot || reset::remove_shop(cluster).await.is_err() {
+    if cluster.has_any_record_of(&open.snapshot()) || reset::remove_shop(cluster).await.is_err() {
         let left = error.left.clone().unwrap_or_default();
         return with_way_on(error.left(format!("{left} The lab is open, with no faults yet.").trim_start()), cluster);
     }

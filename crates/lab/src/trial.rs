@@ -56,15 +56,27 @@ pub(crate) async fn run_all(cluster: &mut LabCluster) -> Result<Vec<Outcome>, Op
     }
     cluster.update(|open| open.phase = Phase::Trial)?;
     let outcomes = or_interrupted(&cluster.locked.stop, "", run_in_turn(cluster)).await;
+    // After Ctrl-C, the return must still finish. The real receiver is kept, so that the first Ctrl-C does not end the process.
+    let (_never_sent, never) = tokio::sync::watch::channel(false);
+    let stop = std::mem::replace(&mut cluster.locked.stop, never);
     return_to_repair(cluster).await?;
+    cluster.locked.stop = stop;
     outcomes.map_err(|error| error.left("The cluster is as you have left it."))?
 }
 
-/// Finishes the trials of a `lab check` that was killed.
-pub(crate) async fn return_after_interruption(cluster: &mut LabCluster) -> Result<(), OpError> {
-    let saved = cluster.restorable(cluster.open()?.trial_snapshot()).await?;
-    confirm_discard(cluster.env(), "return from the interrupted trial", saved.taken)?;
-    return_to_repair(cluster).await
+/// Finishes what a `lab check` has left that was killed during its trials.
+pub(crate) async fn recover(cluster: &mut LabCluster) -> Result<(), OpError> {
+    let snapshot = cluster.open()?.trial_snapshot();
+    if cluster.open()?.phase == Phase::Trial {
+        let saved = cluster.restorable(snapshot).await?;
+        confirm_discard(cluster.env(), "return from the interrupted trial", saved.taken)?;
+        return return_to_repair(cluster).await;
+    }
+    if cluster.has_any_record_of(snapshot) {
+        cluster.resume_after_save().await?;
+        cluster.remove_snapshot(snapshot).await?;
+    }
+    Ok(())
 }
 
 async fn return_to_repair(cluster: &mut LabCluster) -> Result<(), OpError> {

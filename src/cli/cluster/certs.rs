@@ -28,6 +28,7 @@ pub(crate) async fn run(global: &Global, command: Option<CertsCommand>) -> Resul
             Ok(exit::of_checks(report.verdict() == Verdict::Pass))
         }
         CertsCommand::Renew { within, timings, no_verify } => {
+            ktcw_lab::help::count_as_hint(&env);
             let name = &env.cluster;
             let Some(renewal) = certs::prepare_renewal(&env, within).await? else {
                 let days = within.unwrap_or_default();

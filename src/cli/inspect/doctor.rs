@@ -41,7 +41,7 @@ pub(crate) fn print_findings(global: &Global, findings: &[Finding]) -> Result<u8
 /// Checks the running cluster. Only a failure changes the exit code; a warning does not.
 pub(crate) async fn running(global: &Global) -> Result<u8, OpError> {
     let env = global.env()?;
-    ktcw_lab::help::count_as_hint(&env)?;
+    ktcw_lab::help::count_as_hint(&env);
     let lines = running::examine(&env).await?;
     if global.format == Format::Json {
         render::print_pretty_json(&lines)?;

@@ -10,7 +10,7 @@ use std::path::Path;
 
 pub(crate) async fn run(global: &Global, junit: Option<&Path>, no_workload: bool) -> Result<u8, OpError> {
     let env = global.env()?;
-    ktcw_lab::help::count_as_hint(&env)?;
+    ktcw_lab::help::count_as_hint(&env);
     let workload = if no_workload { Workload::Skip } else { Workload::Run };
     junit::record(junit, "verify", async |cases| check(global, &env, workload, cases).await).await
 }

@@ -99,6 +99,7 @@ impl<'a> Convergence<'a> {
         let change = stored.as_ref().zip(plans.last());
         let changes_settings =
             change.is_some_and(|(old, new)| old.spec.settings != new.spec.settings) || unfinished::settings_pending(&history);
+        let open_lab = load_lab_records(dir)?.blocking_lab();
         let run = Run {
             env: env.clone(),
             journal: Arc::new(journal),
@@ -107,7 +108,8 @@ impl<'a> Convergence<'a> {
             host,
             files: request.files.clone(),
             only: only.clone(),
-            open_lab: load_lab_records(dir)?.blocking_lab(),
+            only_boots: open_lab.is_some() && *command != Command::RenewCerts,
+            open_lab,
             stop: env.frontend.interrupted(),
             applied: apply::Applied::default(),
         };
@@ -175,7 +177,7 @@ impl<'a> Convergence<'a> {
             Some(world) => world,
             None => run.world(dir, &request.lock, &plan)?.world,
         };
-        if run.only.is_none() && !run.only_boots(&plan) {
+        if run.only.is_none() && !run.only_boots {
             if request.command == Command::Up {
                 run.resize_nodes(dir, &plan, &world, events).await?;
             }
@@ -209,7 +211,7 @@ impl Converged<'_> {
         let power = self.vms.power().await?.summary();
         if let Some(lab) = &self.run.open_lab {
             self.events
-                .note(format!("{lab}, so the cluster is neither repaired nor verified: {}", lab.hint(plan.cluster.as_str())));
+                .note(format!("{lab}, so the repair is yours, and nothing is verified: {}", lab.hint(plan.cluster.as_str())));
         } else if self.run.only.is_some() && power != ClusterPower::Running {
             self.events.note(format!("skipping verification: not all VMs are running ({power})"));
         } else if self.request.verify {

@@ -191,7 +191,7 @@ fn the_firewall_check_accepts_every_repair_that_survives_a_boot() {
         passes("partitioned-leader", "no rule", |run| format!("systemctl() {{ {is_enabled}; }}\n{}", on_host(run)))
     };
     let broken = "tcp dport { 23, 2380 } drop\n";
-    assert!(!judged(true, broken));
+    assert!(!judged(true, broken) && !judged(true, &format!("{broken}tcp dport 2380 accept\n")));
     assert!(judged(false, broken));
     for repaired in ["", "tcp dport { 23 } drop\n", "# tcp dport 2380 drop\n", &format!("tcp dport 2380 accept\n{broken}")] {
         assert!(judged(true, repaired), "{repaired}");

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::records::lab::{LabRecords, Open, Phase, ShopNews, Title};
 use ktcw_engine::{Env, OpError};
-use ktcw_lab::format::Lab;
+use ktcw_lab::format::{Lab, Level};
 use ktcw_lab::templates::Placeholders;
 use ktcw_lab::{records, shop};
 use ktcw_model::host_time;
@@ -40,8 +40,9 @@ pub(super) async fn status(global: &Global, env: &Env, args: &LabStatus) -> Resu
 
 /// Waits until the faults have come, and rings the terminal's bell.
 async fn await_alert(session: &Session) -> Result<(), OpError> {
-    let mut pace = host_time::interval(Duration::from_millis(500));
+    let mut pace = host_time::interval(Duration::from_secs(2));
     while records::load(&session.dir)?.open.is_some_and(|open| open.phase == Phase::Waiting) {
+        ktcw_lab::ensure_attended(&session.env)?;
         pace.tick().await;
     }
     if std::io::stderr().is_terminal() {
@@ -86,7 +87,7 @@ pub(super) fn text(session: &Session, open: &Open<Lab>, news: Option<String>) ->
     let mut text = match (open.title(), story(open)) {
         (title, None) => format!("{title}: you are on call\n"),
         (Title::Lab(name), Some(_)) => format!("lab {name}: {} ({}, about {} min)\n", lab.title, lab.level, lab.minutes),
-        (incident, Some(_)) => format!("{incident} ({}, about {} min)\n", lab.level, lab.minutes),
+        (incident, Some(_)) => format!("{incident} ({}, about {} min)\n", lab.level, typical_minutes(lab.level)),
     };
     text.extend(news.map(|news| format!("{news}\n")));
     text.extend(story(open).map(|story| format!("\n{}\n", paragraph(story))));
@@ -100,6 +101,15 @@ pub(super) fn text(session: &Session, open: &Open<Lab>, news: Option<String>) ->
     }
     text += &format!("\n{}\n\n", progress(open, cluster.as_str()));
     text + &commands(next_commands(open), cluster.as_str())
+}
+
+/// A lab's own minutes would identify it in `lab list`.
+fn typical_minutes(level: Level) -> u16 {
+    match level {
+        Level::Beginner => 15,
+        Level::Intermediate => 20,
+        Level::Expert => 25,
+    }
 }
 
 fn progress(open: &Open<Lab>, cluster: &str) -> String {

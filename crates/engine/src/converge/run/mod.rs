@@ -45,6 +45,8 @@ pub(super) struct Run {
     pub only: Option<NodeName>,
     /// The lab that is open, if any.
     pub open_lab: Option<Refused>,
+    /// In a lab, the repair is the learner's task, and a wait for the broken parts would never end.
+    pub only_boots: bool,
     pub stop: Stop,
     pub applied: apply::Applied,
 }
@@ -87,7 +89,7 @@ impl Run {
         self.prepare_hosts(dir, plan, &world, events).await?;
         MemoryStart { plan, world: &world, journal: &self.journal, events }.discard_unfinished(&dir.history()?).await?;
         let mut inventory = self.observe_with_active_pools(plan, &world, events).await?;
-        if self.only_boots(plan) {
+        if self.only_boots {
             return self.boot_nodes(plan, &inventory, &world, events).await;
         }
         let has_replaced = self.replace_lost_members(dir, plan, &world, &mut inventory, "No changes were made.", events).await?;
@@ -121,12 +123,6 @@ impl Run {
             self.run_steps(plan, apply::seed_steps(plan), &world, events).await?;
         }
         Ok(())
-    }
-
-    /// In a lab, the repair is the learner's task, and a wait for the broken parts would never end. Only a change of files that has
-    /// begun must still be finished.
-    pub(crate) fn only_boots(&self, plan: &Plan) -> bool {
-        self.open_lab.is_some() && !self.changes_files(plan)
     }
 
     /// Starts the VMs that do not answer, and leaves their services to systemd.
@@ -309,7 +305,7 @@ impl Run {
     }
 
     pub(crate) async fn observe(&self, plan: &Arc<Plan>, world: &World) -> Result<Inventory, OpError> {
-        if self.only_boots(plan) {
+        if self.only_boots {
             return Ok(or_stop(plan, self.stop.clone(), apply::observe_vms(plan, world)).await??);
         }
         Ok(or_stop(plan, self.stop.clone(), apply::observe(plan, world)).await??)

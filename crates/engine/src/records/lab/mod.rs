@@ -236,9 +236,19 @@ impl<L: LabDefinition> LabRecords<L> {
         self.open.as_ref().is_some_and(|open| open.snapshot() == snapshot)
     }
 
-    /// Whether it is the snapshot to which a trial must still return.
+    /// Whether it is the snapshot to which the trials of the open lab return.
     pub(crate) fn is_trial_snapshot(&self, snapshot: &str) -> bool {
-        self.open.as_ref().is_some_and(|open| open.phase == Phase::Trial && open.trial_snapshot() == snapshot)
+        self.open.as_ref().is_some_and(|open| open.trial_snapshot() == snapshot)
+    }
+
+    /// Records a look at the solution of a lab, which counts until that lab is solved.
+    pub fn note_look_at_solution(&mut self, lab: L, now: Timestamp) {
+        if let Some(open) = self.open.as_mut().filter(|open| open.lab.name() == lab.name()) {
+            open.saw_solution |= open.solved.is_none();
+        }
+        let name = lab.name().to_owned();
+        let done = self.done.entry(name).or_insert_with(|| Open::new(lab, Phase::Closing, 0, now).result(now));
+        done.saw_solution |= !done.solved;
     }
 
     /// Closes the open lab. An attempt that the user has worked on becomes the lab's result, unless that says "solved" already.

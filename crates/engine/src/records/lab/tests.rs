@@ -202,3 +202,15 @@ fn a_later_attempt_does_not_take_a_solved_lab_away() {
     );
     assert_eq!(close(&mut lab_records, |open| open.hints = 1), Some((true, false)));
 }
+
+#[test]
+fn a_look_at_a_solution_is_recorded_alike_whether_or_not_it_is_that_of_the_incident() {
+    let after_look_at = |lab: &str| {
+        let mut lab_records = blind(Phase::Open);
+        lab_records.note_look_at_solution(crate::samples::lab(lab), at());
+        (lab_records.done[lab].clone(), lab_records.open.expect("open").saw_solution)
+    };
+    let (right, counts) = after_look_at(&name());
+    assert!(right.saw_solution && !right.solved && counts);
+    assert_eq!(after_look_at("another"), (right, false));
+}
