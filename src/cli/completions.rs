@@ -59,7 +59,7 @@ mod tests {
             let below = command.get_subcommands().flat_map(hidden);
             below.chain(command.is_hide_set().then(|| command.get_name())).collect()
         }
-        assert_eq!(hidden(&Cli::command()), ["watch", "send-sockets", "expire"], "the only hidden commands");
+        assert_eq!(hidden(&Cli::command()), ["watch", "send-sockets", "expire", "attend"], "the only hidden commands");
         assert!(hidden(&visible_commands()).is_empty());
     }
 }

@@ -13,7 +13,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 /// How often the nodes are looked at, and so how late a change may be noted.
-const NODE_INTERVAL: Duration = Duration::from_secs(5);
+const NODE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a watch is tried again while etcd has no quorum.
 const WATCH_RETRY: Duration = Duration::from_secs(5);
 /// How the names of the programs begin that a learner runs by hand.

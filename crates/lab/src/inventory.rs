@@ -39,7 +39,7 @@ impl Inventory {
         Inventory(
             text.lines()
                 .filter_map(|line| line.rsplit_once('\t'))
-                .map(|(name, state)| (one_line(name), state.to_owned()))
+                .map(|(name, state)| (one_line(name.trim_start_matches("invocation:")), state.to_owned()))
                 .collect(),
         )
     }

@@ -1,18 +1,17 @@
-# Prints what a repair may change on a node, one "NAME<tab>STATE" per line.
+# Prints what a repair may change on a node, one "NAME<tab>STATE" per line. It runs all the time, so it starts few processes.
 # With DEPTH=content, the state of a file is its content, and a service has none, so that a change which was undone does not show.
 # shellcheck shell=bash disable=SC2154
 places=(/etc /root /var/tmp /usr/local/sbin /run/containers/systemd)
+file=%C@ service=%l
 if [ "$DEPTH" = content ]; then
-  find "${places[@]}" -type l -printf '%p\t%l\n' -o -type f -printf '%p\t%m %u\n' 2>/dev/null || true
+  file='%m %u %l' service=running
   { find "${places[@]}" -type f -size -8M -exec cksum {} + 2>/dev/null || true; } | sed -E 's/^([0-9]+ [0-9]+) (.*)/the content of \2\t\1/'
-  invocation=running
-else
-  find "${places[@]}" ! -type d -printf '%p\t%C@\n' 2>/dev/null || true
-  invocation=%l
 fi
-find /var/lib/etcd -mindepth 1 -maxdepth 1 -printf '%p\tthere\n' 2>/dev/null || true
-# systemd keeps a link for each unit that runs, whose target is new after every start.
-find /run/systemd/units -name 'invocation:*.service' ! -name '*@*' ! -name '*:systemd-*' -printf "%f\t$invocation\n" | sed 's/^invocation://'
-nft list tables | sed 's/.*/the firewall &\tthere/'
-printf 'the clock\t%s\n' $(((EPOCHSECONDS - NOW) / 600))
-printf 'boot\t%s\n' "$(</proc/sys/kernel/random/boot_id)"
+# systemd keeps a link for each unit that runs, whose target is new after every start. Not every node has every place.
+find "${places[@]}" /var/lib/etcd /run/systemd/units \
+  -path '/var/lib/etcd/*' -prune -printf '%p\tthere\n' -o \
+  -path '/run/systemd/units/*' \( -name 'invocation:*.service' ! -name '*@*' ! -name '*:systemd-*' -printf "%f\t$service\n" -o -true \) -o \
+  ! -type d -printf "%p\t$file\n" 2>/dev/null || true
+while read -r table; do printf 'the firewall %s\tthere\n' "$table"; done < <(exec nft list tables)
+read -r boot </proc/sys/kernel/random/boot_id
+printf 'the clock\t%s\nboot\t%s\n' $(((EPOCHSECONDS - NOW) / 600)) "$boot"

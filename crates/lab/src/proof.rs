@@ -47,17 +47,26 @@ pub struct Proof {
     pub problem: Option<String>,
 }
 
+/// How much of a lab is tested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Its solution, and the cheats.
+    Whole,
+    /// Only its solution, which takes a third of the time.
+    WithoutCheats,
+}
+
 /// Tests the labs, and calls `report` for each variant. The cluster is as before afterwards, and no progress is recorded.
 ///
 /// # Errors
 /// `Reason::LabOpen` if a lab is open, `Kind::Interrupted` at Ctrl-C, and the errors of the final [`reset`](reset::reset). A lab that fails
 /// is no error.
-pub async fn test(env: &Env, entries: &[Entry], mut report: impl FnMut(Proof)) -> Result<(), OpError> {
+pub async fn test(env: &Env, entries: &[Entry], scope: Scope, mut report: impl FnMut(Proof)) -> Result<(), OpError> {
     let session = Session::open(env)?;
     if let Some(open) = records::load(&session.dir)?.blocking_lab() {
         return Err(refused(&session.dir)(open));
     }
-    let tester = Tester { env, quiet: unattended(env), before: Traces::read(&session).await? };
+    let tester = Tester { env, scope, quiet: unattended(env), before: Traces::read(&session).await? };
     for entry in entries {
         let name = &entry.lab.name;
         if let Some(missing) = draw::lacking(&entry.lab, &session.plan) {
@@ -88,6 +97,7 @@ pub async fn test(env: &Env, entries: &[Entry], mut report: impl FnMut(Proof)) -
 
 struct Tester<'a> {
     env: &'a Env,
+    scope: Scope,
     /// The lab's commands run with this one, so that only the steps of the test are shown.
     quiet: Env,
     /// The cluster before the first lab.
@@ -105,7 +115,10 @@ impl Tester<'_> {
         self.ensure_unsolved_at_first(&started.open.lab).await?;
         self.ensure_solution_works(&started).await?;
         self.ensure_nothing_is_left().await?;
+        if self.scope == Scope::Whole { self.ensure_no_cheat_works(entry).await } else { Ok(()) }
+    }
 
+    async fn ensure_no_cheat_works(&self, entry: &Entry) -> Result<(), OpError> {
         let mut started = Box::pin(start::retry(&self.quiet)).await?;
         for cheat in Cheat::ALL.into_iter().filter(|cheat| entry.lab.shop.is_some() || !cheat.needs_shop()) {
             if cheat.needs_shop() && !started.open.baseline.has_shop {

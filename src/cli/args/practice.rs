@@ -417,6 +417,9 @@ pub(crate) struct LabTest {
     /// Lab names, files of labs, or `all`
     #[arg(required = true, value_name = "LAB")]
     pub names: Vec<String>,
+    /// Test only the solution, which is quicker but proves less
+    #[arg(long)]
+    pub no_cheats: bool,
 }
 
 #[derive(Debug, Clone, Args)]

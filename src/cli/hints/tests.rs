@@ -45,6 +45,7 @@ fn without_prose(program: &Command, words: &[String]) -> Vec<String> {
                 || arg.get_short().is_some_and(|short| *word == format!("-{short}"))
         };
         let positional = command.get_positionals().nth(positionals);
+        let needs_one_of_a_group = !word.starts_with('-') && command.get_groups().any(clap::ArgGroup::is_required_set);
         if let Some(subcommand) = command.find_subcommand(word) {
             command = subcommand;
         } else if let Some(option) = command.get_arguments().find(is_option) {
@@ -53,7 +54,7 @@ fn without_prose(program: &Command, words: &[String]) -> Vec<String> {
             continue;
         } else if word == "--" || positional.is_some_and(clap::Arg::is_trailing_var_arg_set) {
             return kept.into_iter().chain([word].into_iter().chain(rest).cloned()).collect();
-        } else if positional.is_some_and(|positional| positional.is_required_set() || !word.chars().all(char::is_lowercase)) {
+        } else if positional.is_some_and(|positional| positional.is_required_set() || needs_one_of_a_group || !word.chars().all(char::is_lowercase)) {
             positionals += 1;
         } else if !word.starts_with('-') && !command.is_subcommand_required_set() {
             break;

@@ -77,7 +77,7 @@
         terminationGracePeriodSeconds: 5
         securityContext: *unprivileged
         dnsConfig:
-          options: [{name: timeout, value: "1"}]
+          options: [{name: timeout, value: "1"}, {name: attempts, value: "1"}]
         topologySpreadConstraints:
           - maxSkew: 1
             topologyKey: kubernetes.io/hostname

@@ -21,9 +21,9 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_ANSWER_BYTES: usize = 16 << 20;
 /// The order that the shop treats like any other, but does not keep.
 pub(crate) const SAMPLE: &str = "sample";
-/// If one of two replicas fails, so many samples all miss it once in 4,000 times.
-const SAMPLES: u32 = 12;
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(80);
+/// If one of two replicas fails, so many samples all miss it once in 1,000 times.
+const SAMPLES: u32 = 10;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(120);
 
 pub(crate) struct Storefront {
     /// The shop's port on each node that has Services. There is at least one.

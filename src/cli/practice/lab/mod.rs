@@ -13,7 +13,7 @@ use ktcw_engine::{Env, OpError};
 use ktcw_lab::draw::{Choice, Wish};
 use ktcw_lab::help::{self, Hint, Solution};
 use ktcw_lab::lookup::{all, found, open_or_found};
-use ktcw_lab::proof::{self, Proof};
+use ktcw_lab::proof::{self, Proof, Scope};
 use ktcw_lab::reset::{Closed, Ended, Ending, reset};
 use ktcw_lab::start::{self, Started};
 use ktcw_lab::templates::Placeholders;
@@ -150,16 +150,18 @@ async fn test(global: &Global, env: &Env, args: &LabTest, labs: Option<&Path>) -
     for name in &args.names {
         entries.extend(if name == "all" { all(labs)? } else { vec![found(labs, name)?] });
     }
+    let scope = if args.no_cheats { Scope::WithoutCheats } else { Scope::Whole };
     let mut have_all_passed = true;
     let report = |proof: Proof| {
         have_all_passed &= proof.problem.is_none();
         let variant = proof.variant.as_ref().map_or_else(String::new, |variant| format!(" ({variant})"));
         render::print_line(&match (global.format, &proof.problem) {
             (Format::Json, _) => json!(proof).to_string(),
+            (Format::Text, None) if args.no_cheats => format!("PASS  {}{variant}, but no cheat was tried", proof.lab),
             (Format::Text, None) => format!("PASS  {}{variant}", proof.lab),
             (Format::Text, Some(problem)) => format!("FAIL  {}{variant}: {problem}", proof.lab),
         });
     };
-    Box::pin(proof::test(env, &entries, report)).await?;
+    Box::pin(proof::test(env, &entries, scope, report)).await?;
     Ok(exit::of_checks(have_all_passed))
 }

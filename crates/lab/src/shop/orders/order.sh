@@ -2,9 +2,9 @@
 # Stores an order, and confirms it when it is on the disk. The order `sample` takes the same way, but replaces the previous sample.
 store() {
   if [ "$QUERY_STRING" = sample ]; then
-    echo sample >/data/sample && busybox sync /data/sample
+    echo sample >/data/sample && sync /data/sample
   else
-    echo "$QUERY_STRING" >>/data/orders && busybox sync /data/orders
+    echo "$QUERY_STRING" >>/data/orders && sync /data/orders
   fi
 }
 if store; then
