@@ -12,6 +12,9 @@ find "${places[@]}" /var/lib/etcd /run/systemd/units \
   -path '/var/lib/etcd/*' -prune -printf '%p\tthere\n' -o \
   -path '/run/systemd/units/*' \( -name 'invocation:*.service' ! -name '*@*' ! -name '*:systemd-*' -printf "%f\t$service\n" -o -true \) -o \
   ! -type d -printf "%p\t$file\n" 2>/dev/null || true
-while read -r table; do printf 'the firewall %s\tthere\n' "$table"; done < <(exec nft list tables)
+# Kubernetes creates its own tables when it needs them.
+while read -r table; do
+  [[ $table =~ ^table\ ip6?\ (kube-proxy|filter|mangle|nat|raw)$ ]] || printf 'the firewall %s\tthere\n' "$table"
+done < <(exec nft list tables)
 read -r boot </proc/sys/kernel/random/boot_id
 printf 'the clock\t%s\nboot\t%s\n' $(((EPOCHSECONDS - NOW) / 600)) "$boot"

@@ -24,7 +24,7 @@ use ktcw_engine::{Env, Kind, OpError};
 use ktcw_health::Since;
 use ktcw_model::cluster_time::{Instant, sleep};
 use ktcw_model::event::Events;
-use ktcw_model::plural::examples;
+use ktcw_model::sanitize::first_problems;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -200,7 +200,7 @@ impl Tester<'_> {
         left.extend(health.problems().map(|check| format!("{}: {}", check.id, check.summary)));
         left.extend(Traces::read(session).await?.changes_since(&self.before));
         if !left.is_empty() {
-            return Err(OpError::failed(format!("it leaves something behind: {}", examples(&left))));
+            return Err(OpError::failed(format!("it leaves something behind: {}", first_problems(left).join("; "))));
         }
         self.step("it leaves nothing behind");
         Ok(())

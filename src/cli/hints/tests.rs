@@ -54,7 +54,9 @@ fn without_prose(program: &Command, words: &[String]) -> Vec<String> {
             continue;
         } else if word == "--" || positional.is_some_and(clap::Arg::is_trailing_var_arg_set) {
             return kept.into_iter().chain([word].into_iter().chain(rest).cloned()).collect();
-        } else if positional.is_some_and(|positional| positional.is_required_set() || needs_one_of_a_group || !word.chars().all(char::is_lowercase)) {
+        } else if positional.is_some_and(|positional| {
+            positional.is_required_set() || needs_one_of_a_group || !word.chars().all(char::is_lowercase)
+        }) {
             positionals += 1;
         } else if !word.starts_with('-') && !command.is_subcommand_required_set() {
             break;

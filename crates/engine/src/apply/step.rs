@@ -42,10 +42,12 @@ pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<ApplyStep> {
     list
 }
 
-/// The steps that boot the VMs which do not answer. They change nothing on the others, not even a clock.
+/// The steps that boot the VMs which do not answer, until they do. They change nothing on the others, not even a clock.
+/// They do not wait for the end of a boot, which a unit that cannot start delays for minutes.
 pub(crate) fn boot_steps(plan: &Plan, seen: &Inventory) -> Vec<ApplyStep> {
     let mut list = steps(plan, seen);
     list.retain(|step| step.only_boots() && step.node.as_ref().is_none_or(|node| !seen.node(node).ssh));
+    list.retain(|step| !matches!(step.action, Action::AwaitBoot | Action::InstallPackages));
     list
 }
 
@@ -490,5 +492,18 @@ mod tests {
         let alone =
             ["network", "seed controller-2", "start controller-2", "ssh controller-2", "clock controller-2", "boot controller-2"];
         assert_eq!(ids(&seen, NodeName::controller(2)), alone);
+    }
+
+    #[test]
+    fn in_a_lab_only_the_vms_that_are_off_get_steps_and_none_waits_for_a_service() {
+        let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
+        let mut seen = applied(&plan);
+        let broken = seen.node_mut(&NodeName::controller(0));
+        broken.active_units.clear();
+        broken.clock_off = true;
+        assert!(!steps(&plan, &seen).is_empty() && boot_steps(&plan, &seen).is_empty());
+        *seen.node_mut(&NodeName::controller(1)) = ObservedNode { domain: Some(DomainState::ShutOff), ..ObservedNode::default() };
+        let ids: Vec<String> = boot_steps(&plan, &seen).iter().map(|step| step.id.to_string()).collect();
+        assert_eq!(ids, ["seed controller-1", "start controller-1", "ssh controller-1", "clock controller-1"]);
     }
 }
