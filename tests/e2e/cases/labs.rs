@@ -77,14 +77,14 @@ fn await_symptom(rig: &Rig, part: &str) {
 /// Orders a sample with curl until `is_over`, and returns for how long that has failed, in cluster time.
 fn probe(url: &str, dilation: u64, is_over: &AtomicBool) -> f64 {
     let began = Instant::now();
-    let mut results = Vec::new();
     std::thread::scope(|scope| {
+        let mut results = Vec::new();
         while !is_over.load(Ordering::Relaxed) && began.elapsed() < host_time(PATIENCE * 2) {
             results.push((Instant::now(), scope.spawn(|| curl(2, &["--fail", url]).code == 0)));
             std::thread::sleep(host_time(Duration::from_millis(500)));
         }
         let results: Vec<(Instant, bool)> =
-            results.drain(..).map(|(sent, answer)| (sent, answer.join().expect("curl"))).collect();
+            results.into_iter().map(|(sent, answer)| (sent, answer.join().expect("curl"))).collect();
         let failed = results.windows(2).filter(|pair| !pair[0].1).map(|pair| (pair[1].0 - pair[0].0).as_secs_f64());
         failed.sum::<f64>() / dilation as f64
     })

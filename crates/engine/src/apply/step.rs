@@ -498,11 +498,12 @@ mod tests {
     fn in_a_lab_only_the_vms_that_are_off_get_steps_and_none_waits_for_a_service() {
         let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
         let mut seen = applied(&plan);
-        let broken = seen.node_mut(&NodeName::controller(0));
+        let broken = seen.nodes.get_mut(&NodeName::controller(0)).expect("there");
         broken.active_units.clear();
         broken.clock_off = true;
         assert!(!steps(&plan, &seen).is_empty() && boot_steps(&plan, &seen).is_empty());
-        *seen.node_mut(&NodeName::controller(1)) = ObservedNode { domain: Some(DomainState::ShutOff), ..ObservedNode::default() };
+        seen.nodes
+            .insert(NodeName::controller(1), ObservedNode { domain: Some(DomainState::ShutOff), ..ObservedNode::default() });
         let ids: Vec<String> = boot_steps(&plan, &seen).iter().map(|step| step.id.to_string()).collect();
         assert_eq!(ids, ["seed controller-1", "start controller-1", "ssh controller-1", "clock controller-1"]);
     }
