@@ -25,7 +25,7 @@ const HARMLESS: &str = "the repair has harmed nothing";
 /// The result of [`check`].
 pub enum Checked {
     /// The faults of `lab start --in` have not come yet.
-    NothingYet(Open<Lab>),
+    NothingYet(Box<Open<Lab>>),
     /// The lab was graded.
     Graded(Box<Report>),
 }
@@ -70,7 +70,7 @@ pub struct Solved {
 pub async fn check(env: &Env) -> Result<Checked, OpError> {
     // This needs no lock, which the faults have while they come.
     if let Some(open) = records::load(&Session::open(env)?.dir)?.open.filter(|open| open.phase == Phase::Waiting) {
-        return ensure_attended(env).map(|()| Checked::NothingYet(open));
+        return ensure_attended(env).map(|()| Checked::NothingYet(Box::new(open)));
     }
     let mut cluster = lock(env)?;
     trial::recover(&mut cluster).await?;
@@ -160,7 +160,9 @@ async fn conclude(cluster: &mut LabCluster, is_first_time: bool) -> Result<Solve
     }
     match cluster.records.done.get(&open.lab.name) {
         Some(first) if !is_first_time && first.solved => result = first.clone(),
-        _ => cluster.update_records(|records| drop(records.done.insert(open.lab.name.clone(), result.clone())))?,
+        _ => cluster.update_records(|records| {
+            records.done.insert(open.lab.name.clone(), result.clone());
+        })?,
     }
     let debrief = debrief::write(cluster.session(), &open, &result)?;
     Ok(Solved { result, orders, debrief: Some(debrief) })
