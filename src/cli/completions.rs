@@ -15,7 +15,7 @@ pub(crate) fn script(shell: Shell) -> String {
 /// The command line without hidden commands, which clap_complete would offer. clap cannot remove a subcommand, so this rebuilds the
 /// commands that have a hidden one.
 pub fn visible_commands() -> Command {
-    ["drill", "fault"].into_iter().fold(Cli::command(), |all, name| {
+    ["drill", "fault", "lab"].into_iter().fold(Cli::command(), |all, name| {
         all.mut_subcommand(name, |command| {
             let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set()).cloned();
             let about = command.get_about().cloned().unwrap_or_default();

@@ -166,7 +166,10 @@ fn lab(lab: Lab) -> Test {
     let shape = smallest(lab.needs.members, workers);
     let minutes_of_variant = if shape == PAIR { 12.0 } else { 22.0 } + 25.0 * lab.trials.len() as f64;
     let minutes = minutes_of_variant * lab.variant_names().len() as f64;
-    named(format!("lab::{}", lab.name), shape, minutes, move |rig| labs::passes_its_test(rig, &lab.name)).proves(&["lab test"])
+    let has_trial = !lab.trials.is_empty();
+    let test = named(format!("lab::{}", lab.name), shape, minutes, move |rig| labs::passes_its_test(rig, &lab.name))
+        .proves(&["lab test"]);
+    if has_trial { test.takes_long() } else { test }
 }
 
 fn drill(drill: Drill) -> Test {

@@ -99,7 +99,7 @@ pub struct Test {
     pub(crate) wrapper: Option<&'static str>,
     pub(crate) is_in_ci: bool,
     pub(crate) needs_kvm: bool,
-    is_upgrade: bool,
+    is_long: bool,
     has_own_cluster: bool,
 }
 
@@ -120,7 +120,7 @@ impl Test {
             wrapper: None,
             is_in_ci: false,
             needs_kvm: false,
-            is_upgrade: false,
+            is_long: false,
             has_own_cluster: false,
         }
     }
@@ -148,7 +148,12 @@ impl Test {
 
     /// The test upgrades its cluster. That spoils the snapshot, and may take longer than other tests.
     pub fn upgrades(self) -> Test {
-        Test { is_upgrade: true, ..self.spoils_snapshot() }
+        self.spoils_snapshot().takes_long()
+    }
+
+    /// The test boots its VMs again and again, and gets more time for that.
+    pub fn takes_long(self) -> Test {
+        Test { is_long: true, ..self }
     }
 
     /// The test creates a cluster of its own, and gets more time for that.
@@ -179,7 +184,7 @@ impl Test {
     /// The real time after which the test counts as hanging.
     pub fn time_limit(&self, tier: Tier) -> Duration {
         let creation = if self.has_own_cluster { 30 } else { 0 };
-        let core_limit = MINUTE * (creation + if self.is_upgrade { 90 } else { 30 });
+        let core_limit = MINUTE * (creation + if self.is_long { 90 } else { 30 });
         if tier == Tier::Core { core_limit } else { core_limit.max(self.estimate * 3) }
     }
 }
