@@ -1,12 +1,13 @@
 //! Finds what a repair has made worse, beyond the lab's own checks.
 
 use crate::format::RunOn;
-use crate::scripts::ScriptRunner;
+use crate::scripts::{ScriptError, ScriptOutput, ScriptRunner};
 use ktcw_commands::inspect::verify::{Workload, verify};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::{OpError, apply};
 use ktcw_health::HealthCheck;
 use ktcw_model::event::Verdict;
+use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use ktcw_pki::check::CertificateProblem;
 
@@ -31,10 +32,10 @@ pub(crate) struct Problem {
 pub(crate) async fn audit(session: &Session, runner: &ScriptRunner<'_>) -> Result<Audit, OpError> {
     let (report, rights, edited) = tokio::join!(
         Box::pin(verify(&session.env, Workload::Run)),
-        rights(runner),
+        problems_with_rights(runner),
         apply::edited_files(&session.plan, runner.guest, &session.keyring)
     );
-    let mut audit = Audit { problems: administrators(&rights), notes: Vec::new() };
+    let mut audit = Audit { problems: rights, notes: Vec::new() };
     for check in report?.problems() {
         if is_harmless(check) {
             audit.notes.push(format!(
@@ -73,32 +74,40 @@ fn is_harmless(check: &HealthCheck) -> bool {
     }
 }
 
-/// The rights of one running component.
-struct Rights {
-    node: NodeName,
-    component: String,
-    may_do_everything: bool,
-}
-
 /// Asks the API with the credentials that each component really uses. `verify` only reads the files in which they should be.
-async fn rights(runner: &ScriptRunner<'_>) -> Vec<Rights> {
-    let mut all = Vec::new();
-    for (node, result) in runner.run(RunOn::Everywhere, include_str!("harm.sh"), 90).await {
-        // `verify` reports a node that does not answer.
-        let (Some(node), Ok(output)) = (node, result) else { continue };
-        for (component, answer) in output.stdout.lines().filter_map(|line| line.split_once(' ')) {
-            all.push(Rights { node: node.clone(), component: component.to_owned(), may_do_everything: answer == "yes" });
-        }
-    }
-    all
+async fn problems_with_rights(runner: &ScriptRunner<'_>) -> Vec<Problem> {
+    let runs = runner.run(RunOn::Everywhere, include_str!("harm.sh"), 90).await;
+    runs.into_iter().filter_map(|(node, result)| Some(judge_rights(&node?, result))).flatten().collect()
 }
 
-fn administrators(all: &[Rights]) -> Vec<Problem> {
-    let problem = |Rights { node, component, .. }: &Rights| {
-        let symptom = format!("{component} on {node} has the rights of an administrator");
-        Problem { id: format!("rights of {component} on {node}"), evidence: symptom.clone(), symptom }
+/// Only a clear "no" passes. Without an answer, a component may be an administrator too.
+fn judge_rights(node: &NodeName, result: Result<ScriptOutput, ScriptError>) -> Vec<Problem> {
+    let output = match result {
+        Ok(output) if output.ok => output,
+        Ok(output) => return vec![unknown_rights(&format!("the components on {node}"), &one_line(&output.stderr))],
+        Err(error) => return vec![unknown_rights(&format!("the components on {node}"), &error.to_string())],
     };
-    all.iter().filter(|rights| rights.may_do_everything).map(problem).collect()
+    let judge = |line: &str| {
+        let (component, answer) = line.split_once(' ').unwrap_or((line, ""));
+        let who = format!("{component} on {node}");
+        // A reason may follow the first word.
+        match answer.split_whitespace().next() {
+            Some("no") => None,
+            Some("yes") => Some(administrator(&who)),
+            _ => Some(unknown_rights(&who, "the API has not answered")),
+        }
+    };
+    output.stdout.lines().filter_map(judge).collect()
+}
+
+fn administrator(who: &str) -> Problem {
+    let symptom = format!("{who} has the rights of an administrator");
+    Problem { id: format!("rights of {who}"), evidence: symptom.clone(), symptom }
+}
+
+fn unknown_rights(who: &str, why: &str) -> Problem {
+    let symptom = format!("the rights of {who} could not be checked");
+    Problem { id: format!("unknown rights of {who}"), evidence: format!("{symptom}: {why}"), symptom }
 }
 
 #[cfg(test)]
@@ -129,5 +138,17 @@ mod tests {
         assert!(!is_harmless(&HealthCheck { verdict: Verdict::Unknown, ..failed("certs.node", "") }));
         assert!(!is_harmless(&failed("files.secret", "")));
         assert_eq!(problem_of(&copied).symptom, "verify finds a new problem under \"certificates\" on controller-0");
+    }
+
+    #[test]
+    fn only_a_clear_no_shows_that_a_component_is_no_administrator() {
+        let ids = |result| -> Vec<String> { judge_rights(&NodeName::worker(0), result).into_iter().map(|it| it.id).collect() };
+        let printed = |ok, stdout: &str| Ok(ScriptOutput { ok, stdout: stdout.to_owned(), stderr: String::new() });
+        assert_eq!(ids(printed(true, "kubelet no\nkube-proxy no - not allowed\n")), [""; 0]);
+        assert_eq!(ids(printed(true, "kubelet no\nkube-proxy yes\n")), ["rights of kube-proxy on worker-0"]);
+        assert_eq!(ids(printed(true, "kubelet \nkube-proxy no\n")), ["unknown rights of kubelet on worker-0"]);
+        for unfinished in [printed(false, "kubelet no\n"), Err(ScriptError::TimedOut { seconds: 90 })] {
+            assert_eq!(ids(unfinished), ["unknown rights of the components on worker-0"]);
+        }
     }
 }

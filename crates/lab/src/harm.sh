@@ -1,4 +1,5 @@
 # Prints "NAME yes" or "NAME no" for each component on a node: whether the credentials with which it runs may do everything.
+# If the API does not answer, only the name is printed.
 # shellcheck shell=bash
 pattern='^([0-9]+) .*(kube-controller-manager|kube-scheduler|kube-proxy|kubelet)( .*)? --kubeconfig[= ]([^ ]+)'
 while read -r process; do
