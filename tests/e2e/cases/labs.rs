@@ -150,8 +150,11 @@ pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &R
     for change in ["worker-0: /etc/containers/systemd/kube-proxy.container was changed", "Namespace default"] {
         assert!(debrief.contains(change), "{change}: {debrief}");
     }
+    let volumes = || rig.kubectl("get persistentvolumes -o name").lines().count();
+    assert_eq!(volumes(), 1);
     rig.run(&["lab", "reset", "--keep"]).exits(0);
-    assert_eq!(rig.kubectl("get namespaces,persistentvolumes -l ktcw-vm/lab -o name").trim(), "");
+    assert_eq!(rig.kubectl("get namespaces -l ktcw-vm/lab -o name").trim(), "");
+    assert_eq!(volumes(), 0);
     assert_eq!(rig.snapshots().len(), 1, "only the golden snapshot is left");
 }
 
