@@ -216,8 +216,11 @@ impl<'a> Attendant<'a> {
     async fn strike_when_due(&self) -> Infallible {
         let due = self.open.delay.and_then(|delay| self.open.begun.checked_add(delay).ok());
         let mut pace = host_time::interval(RECORD_POLL);
+        while due.is_some_and(|due| Timestamp::now() < due) {
+            pace.tick().await;
+        }
         while attended_lab(self.dir()).is_some_and(|open| open.phase == Phase::Waiting) {
-            if due.is_none_or(|due| due <= Timestamp::now()) && Box::pin(self.strike()).await.is_err() {
+            if Box::pin(self.strike()).await.is_err() {
                 sleep(STRIKE_RETRY).await;
             }
             pace.tick().await;

@@ -57,7 +57,7 @@ pub(crate) async fn follow_objects(env: &Env, note: impl Fn(String)) -> Infallib
     }
 }
 
-/// Whether a person has made a write. The cluster records nobody for a deletion, or for a write with etcdctl.
+/// Whether a person has made a write. The cluster records no writer for a deletion, or for a write with etcdctl.
 fn is_by_hand(row: &Row) -> bool {
     let is_of_a_tool = row.writer.manager.as_ref().is_some_and(|manager| TOOLS.iter().any(|tool| manager.starts_with(tool)));
     let is_bookkeeping =

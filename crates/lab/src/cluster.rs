@@ -4,6 +4,7 @@ use crate::format::Lab;
 use crate::lookup::refused;
 use crate::records;
 use crate::scripts::ScriptRunner;
+use crate::shop::storefront::Storefront;
 use jiff::Timestamp;
 use ktcw_adapters::ssh::Guest;
 use ktcw_engine::cluster::background;
@@ -77,6 +78,11 @@ impl LabCluster {
 
     pub(crate) fn runner<'a>(&'a self, guest: &'a dyn Guest) -> Result<ScriptRunner<'a>, OpError> {
         ScriptRunner::of(self.session(), self.open()?, guest)
+    }
+
+    /// The way to the shop, if the open lab has one.
+    pub(crate) fn storefront(&self) -> Option<Storefront> {
+        self.records.open.as_ref()?.baseline.has_shop.then(|| Storefront::of(&self.session().plan))
     }
 
     /// New clients for faults, because a restore breaks the old connections.

@@ -7,7 +7,7 @@ use crate::records;
 use crate::templates::Placeholders;
 use jiff::Timestamp;
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::records::lab::{Open, Phase, Refused};
+use ktcw_engine::records::lab::{LabRecords, Open, Phase, Refused};
 use ktcw_engine::{Env, OpError};
 use ktcw_model::spec::NodeName;
 use ktcw_state::ClusterDir;
@@ -33,15 +33,26 @@ pub enum Hint {
     },
 }
 
-/// Locks the cluster, changes the record of the open lab, and saves it. Returns the new record with what `change` has returned.
-fn record<T>(env: &Env, verb: &str, change: impl FnOnce(&mut Open<Lab>) -> T) -> Result<(Open<Lab>, T), OpError> {
+/// Locks the cluster, changes its lab records, and saves them unless `change` refuses.
+fn update_records<T>(
+    env: &Env,
+    verb: &str,
+    change: impl FnOnce(&mut LabRecords<Lab>) -> Result<T, Refused>,
+) -> Result<T, OpError> {
     let (session, lock) = Session::open(env)?.lock(verb, |_| Ok(()))?;
     let mut lab_records = records::load(&session.dir)?;
-    let open = lab_records.open.as_mut().ok_or_else(|| refused(&session.dir)(Refused::None))?;
-    let answer = change(open);
-    let changed = open.clone();
+    let answer = change(&mut lab_records).map_err(refused(&session.dir))?;
     session.dir.save_labs(&lock, &lab_records)?;
-    Ok((changed, answer))
+    Ok(answer)
+}
+
+/// Changes the record of the open lab. Returns the new record with what `change` has returned.
+fn record<T>(env: &Env, verb: &str, change: impl FnOnce(&mut Open<Lab>) -> T) -> Result<(Open<Lab>, T), OpError> {
+    update_records(env, verb, |lab_records| {
+        let open = lab_records.open.as_mut().ok_or(Refused::None)?;
+        let answer = change(open);
+        Ok((open.clone(), answer))
+    })
 }
 
 /// Returns the next hint, and records that it was shown.
@@ -93,10 +104,10 @@ pub fn solution(env: &Env, labs: Option<&Path>, name: Option<&str>) -> Result<So
     if let Some(name) = name.filter(|name| open.as_ref().is_none_or(|open| open.is_blind() || open.lab.name != *name)) {
         let lab = found(labs, name)?.lab;
         // The answer is the same for every name, so it does not show whether a guess was right.
-        let (session, lock) = session.lock("lab solution", |_| Ok(()))?;
-        let mut lab_records = records::load(&session.dir)?;
-        lab_records.note_look_at_solution(lab.clone(), Timestamp::now());
-        session.dir.save_labs(&lock, &lab_records)?;
+        update_records(env, "lab solution", |lab_records| {
+            lab_records.note_look_at_solution(lab.clone(), Timestamp::now());
+            Ok(())
+        })?;
         return Ok(Solution { session, lab, hit: Vec::new(), debrief: None });
     }
     let (open, ()) = record(env, "lab solution", |open| {

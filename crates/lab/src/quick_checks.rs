@@ -20,12 +20,9 @@ pub(crate) async fn run(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
 }
 
 async fn check_shop(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
-    if !cluster.open()?.baseline.has_shop {
-        return Ok(Vec::new());
-    }
+    let Some(storefront) = cluster.storefront() else { return Ok(Vec::new()) };
     // The ledger is read first, so the shop's list must have all its orders.
     let orders = Logbook::load(cluster.dir())?.orders;
-    let storefront = Storefront::of(&cluster.session().plan);
     Ok(match storefront.sample().await.alert() {
         Some(alert) => vec![Graded::unless(TAKES_ORDERS, vec![alert]), Graded::not_tried(KEEPS_ORDERS)],
         None => vec![Graded::unless(TAKES_ORDERS, Vec::new()), orders_are_kept(&storefront, &orders).await],

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use ktcw_engine::cluster::locked::or_interrupted;
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::observe::health::await_healthy;
-use ktcw_engine::records::lab::{Open, Phase, Refused, ResetAction, ResetFacts};
+use ktcw_engine::records::lab::{Open, Phase, Refused, ResetAction, ResetFacts, TRIAL_SNAPSHOT};
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::snapshot::restore::{Restored, Verification, confirm_discard, restore_record};
 use ktcw_engine::{Env, Kind, OpError};
@@ -81,8 +81,7 @@ pub(crate) async fn close(cluster: &mut LabCluster, ending: Ending, action: &str
     let open = cluster.open()?.clone();
     let snapshot = open.snapshot();
     let interrupted = open_restore(&cluster.dir().history()?);
-    let mixed =
-        interrupted.is_some_and(|restore| restore.etcd_only || [&snapshot, open.trial_snapshot()].contains(&&*restore.snapshot));
+    let mixed = interrupted.is_some_and(|restore| restore.etcd_only || [&snapshot, TRIAL_SNAPSHOT].contains(&&*restore.snapshot));
     if open.phase == Phase::Trial && ending == Ending::Keep {
         // The cluster has the fault of the trial, and only the trial's snapshot has what the user wants to keep.
         return Err(refused(cluster.dir())(Refused::InTrial(open.title())));
@@ -107,7 +106,7 @@ pub(crate) async fn close(cluster: &mut LabCluster, ending: Ending, action: &str
     let post = cluster.dismiss_attendant().await?;
     let ended = if is_over { end(cluster)? } else { Ended::of(&open) };
     cluster.update(|open| open.phase = Phase::Closing)?;
-    for name in [open.trial_snapshot(), &snapshot] {
+    for name in [TRIAL_SNAPSHOT, &snapshot] {
         cluster.remove_snapshot(name).await.map_err(|error| {
             error.left("The lab's snapshot is partly deleted.").hint(format!("ktcw-vm lab reset -c {}", cluster.dir().name()))
         })?;

@@ -9,7 +9,6 @@ use crate::inject::{choose_targets, inject_faults};
 use crate::logbook::Logbook;
 use crate::lookup::refused;
 use crate::reset::{self, Ended, Ending};
-use crate::shop::storefront::Storefront;
 use crate::shop::{customers, installation};
 use crate::{harm, records};
 use jiff::Timestamp;
@@ -17,7 +16,7 @@ use ktcw_engine::cluster::locked::or_interrupted;
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::observe::health::await_healthy;
-use ktcw_engine::records::lab::{Baseline, Open, Phase, Refused, StartFrom};
+use ktcw_engine::records::lab::{Baseline, Open, Phase, Refused, StartFrom, TRIAL_SNAPSHOT};
 use ktcw_engine::snapshot::restore::{Verification, confirm_discard, restore_record};
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_engine::{Env, OpError};
@@ -142,12 +141,11 @@ async fn switch(
         if ended.is_some() {
             records.close(Timestamp::now());
         }
-        records.incidents = records.incidents.max(new.incident.unwrap_or_default());
         let baseline = Baseline { snapshot: Some(old.snapshot()), ..old.baseline.clone() };
-        records.open = Some(Open { phase: Phase::Breaking, baseline, is_attended: false, ..new });
+        records.begin(Open { phase: Phase::Breaking, baseline, is_attended: false, ..new });
     })?;
     restore_record(&cluster.locked, record, Verification::Skip).await.map_err(|error| with_way_on(error, cluster))?;
-    cluster.remove_snapshot(old.trial_snapshot()).await?;
+    cluster.remove_snapshot(TRIAL_SNAPSHOT).await?;
     Ok(ended)
 }
 
@@ -168,10 +166,7 @@ async fn open_and_save(cluster: &mut LabCluster, open: Open<Lab>) -> Result<(), 
         if open.baseline.has_shop { installation::ensure_has_room(&context.kube.fresh, &context.plan).await } else { Ok(()) }
     };
     or_interrupted(&cluster.locked.stop, LEFT, checking).await?.map_err(|error| error.left(LEFT))?;
-    cluster.update_records(|records| {
-        records.incidents = records.incidents.max(open.incident.unwrap_or_default());
-        records.open = Some(open);
-    })?;
+    cluster.update_records(|records| records.begin(open))?;
     save_baseline(cluster).await
 }
 
@@ -248,7 +243,7 @@ async fn strike(mut cluster: LabCluster, ended: Option<Ended>) -> Result<Started
 
 /// Returns what the shop's alert says.
 async fn open_shop_and_inject(cluster: &mut LabCluster) -> Result<Option<String>, OpError> {
-    let storefront = cluster.open()?.baseline.has_shop.then(|| Storefront::of(&cluster.session().plan));
+    let storefront = cluster.storefront();
     // After a save or a restore, the members must reconnect, and the leader may have changed.
     let context = cluster.context()?;
     let first_orders = async {

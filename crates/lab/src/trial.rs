@@ -14,7 +14,7 @@ use ktcw_drill::workload::host::{HostMeter, of_this_computer};
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::locked::or_interrupted;
 use ktcw_engine::faults::DrillContext;
-use ktcw_engine::records::lab::Phase;
+use ktcw_engine::records::lab::{Phase, TRIAL_SNAPSHOT};
 use ktcw_engine::snapshot::restore::{Verification, confirm_discard, restore_record};
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::inject::perform;
@@ -44,13 +44,12 @@ pub(crate) enum Outcome {
 
 /// Runs the trials until one does not hold, and returns the outcomes of those that have run. The cluster is then as it was before.
 pub(crate) async fn run_all(cluster: &mut LabCluster) -> Result<Vec<Outcome>, OpError> {
-    let snapshot = cluster.open()?.trial_snapshot();
     cluster
         .env()
         .status("testing whether your repair holds; this takes minutes, and changes that you make meanwhile are discarded");
     drop(cluster.dismiss_attendant().await?);
-    cluster.remove_snapshot(snapshot).await?;
-    if let Err(error) = cluster.save_snapshot(snapshot, "the repair, during a trial".to_owned(), Checks::Skip).await {
+    cluster.remove_snapshot(TRIAL_SNAPSHOT).await?;
+    if let Err(error) = cluster.save_snapshot(TRIAL_SNAPSHOT, "the repair, during a trial".to_owned(), Checks::Skip).await {
         cluster.call_attendant()?;
         return Err(error);
     }
@@ -66,15 +65,14 @@ pub(crate) async fn run_all(cluster: &mut LabCluster) -> Result<Vec<Outcome>, Op
 
 /// Finishes what a `lab check` has left that was killed during its trials.
 pub(crate) async fn recover(cluster: &mut LabCluster) -> Result<(), OpError> {
-    let snapshot = cluster.open()?.trial_snapshot();
     if cluster.open()?.phase == Phase::Trial {
-        let saved = cluster.restorable(snapshot).await?;
+        let saved = cluster.restorable(TRIAL_SNAPSHOT).await?;
         confirm_discard(cluster.env(), "return from the interrupted trial", saved.taken)?;
         return return_to_repair(cluster).await;
     }
-    if cluster.has_any_record_of(snapshot) {
+    if cluster.has_any_record_of(TRIAL_SNAPSHOT) {
         cluster.resume_after_save().await?;
-        cluster.remove_snapshot(snapshot).await?;
+        cluster.remove_snapshot(TRIAL_SNAPSHOT).await?;
     }
     Ok(())
 }
@@ -83,15 +81,17 @@ async fn return_to_repair(cluster: &mut LabCluster) -> Result<(), OpError> {
     cluster.env().status("returning to your repair");
     rewind(cluster).await?;
     cluster.update(|open| open.phase = Phase::Open)?;
-    cluster.remove_snapshot(cluster.open()?.trial_snapshot()).await?;
+    cluster.remove_snapshot(TRIAL_SNAPSHOT).await?;
     cluster.call_attendant()
 }
 
 async fn rewind(cluster: &LabCluster) -> Result<(), OpError> {
-    let snapshot = cluster.open()?.trial_snapshot();
-    let rewinding = async { restore_record(&cluster.locked, cluster.restorable(snapshot).await?, Verification::Skip).await };
+    let rewinding =
+        async { restore_record(&cluster.locked, cluster.restorable(TRIAL_SNAPSHOT).await?, Verification::Skip).await };
     rewinding.await.map(drop).map_err(|error| {
-        error.left(format!("Snapshot {snapshot} has your repair.")).hint(format!("ktcw-vm lab check -c {}", cluster.dir().name()))
+        error
+            .left(format!("Snapshot {TRIAL_SNAPSHOT} has your repair."))
+            .hint(format!("ktcw-vm lab check -c {}", cluster.dir().name()))
     })
 }
 
@@ -124,7 +124,7 @@ async fn run_rounds(cluster: &LabCluster, trial: &Trial) -> Result<Outcome, OpEr
             rewind(cluster).await?;
         }
         cluster.env().status(&format!("trial: {title}"));
-        match Round::new(cluster, trial)?.run(target).await {
+        match Round::new(cluster, trial).run(target).await {
             Ok(problems) if problems.is_empty() => {}
             Ok(problems) => {
                 return Ok(Outcome::Failed(problems.iter().map(|problem| format!("after {title}: {problem}")).collect()));
@@ -163,9 +163,8 @@ struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    fn new(cluster: &'a LabCluster, trial: &'a Trial) -> Result<Round<'a>, OpError> {
-        let storefront = cluster.open()?.baseline.has_shop.then(|| Storefront::of(&cluster.session().plan));
-        Ok(Round { cluster, trial, storefront, orders: Ledger::new(ktcw_state::random_id().as_u64_pair().0).into() })
+    fn new(cluster: &'a LabCluster, trial: &'a Trial) -> Round<'a> {
+        Round { cluster, trial, storefront: cluster.storefront(), orders: Ledger::with_random_salt().into() }
     }
 
     /// Returns what has gone wrong. An error means that the round has proved nothing.

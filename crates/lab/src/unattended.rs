@@ -1,4 +1,4 @@
-//! A front end for work that nobody watches.
+//! A front end for work that runs without a user.
 
 use ktcw_engine::env::Stop;
 use ktcw_engine::{Env, Frontend, OpError};

@@ -55,7 +55,7 @@ pub(crate) async fn order_forever(storefront: &Storefront, clock: Stopwatch, led
 
 /// Waits until the shop works, and returns a new ledger with the first orders.
 pub(crate) async fn open_shop(storefront: &Storefront) -> Result<Ledger, OpError> {
-    let mut ledger = Ledger::new(ktcw_state::random_id().as_u64_pair().0);
+    let mut ledger = Ledger::with_random_salt();
     for _ in 0..FIRST_ORDERS {
         let Some(number) = ledger.take(&BTreeSet::new()) else { break };
         let text = ledger.text(number);

@@ -29,6 +29,10 @@ impl Ledger {
         Ledger { salt, ..Ledger::default() }
     }
 
+    pub(crate) fn with_random_salt() -> Ledger {
+        Ledger::new(ktcw_state::random_id().as_u64_pair().0)
+    }
+
     /// The number of the next order to send, which is none of those `on_their_way`. Returns `None` if only samples are sent.
     pub(crate) fn take(&mut self, on_their_way: &BTreeSet<u64>) -> Option<u64> {
         if self.attempts.tally.attempts >= MAX_ATTEMPTS {

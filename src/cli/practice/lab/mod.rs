@@ -48,14 +48,15 @@ fn wish(env: &Env, args: &LabChoice, labs: Option<&Path>) -> Result<Wish, OpErro
 
 fn show_start(global: &Global, Started { session, open, page, ended }: &Started) -> u8 {
     if global.format == Format::Json {
-        let mut value = status::identity(open);
-        value["cluster"] = json!(session.plan.cluster);
-        value["story"] = json!(status::story(open));
-        value["page"] = json!(page);
-        value["snapshot"] = json!(open.snapshot());
-        value["seed"] = json!(open.seed);
-        value["ended"] = ended.as_ref().map(ended_json).into();
-        render::print_line(&value.to_string());
+        let start = json!({
+            "cluster": session.plan.cluster,
+            "story": status::story(open),
+            "page": page,
+            "snapshot": open.snapshot(),
+            "seed": open.seed,
+            "ended": ended.as_ref().map(ended_json),
+        });
+        render::print_line(&status::merged(status::identity(open), start).to_string());
     } else {
         render::print_lines(ended.iter().flat_map(revelation));
         let page = page.as_ref().map(|page| format!("PAGE  {page}"));
@@ -79,11 +80,8 @@ async fn reset_lab(global: &Global, env: &Env, args: &LabReset) -> Result<u8, Op
     let Closed { ended, rewind, restored, leftovers } = Box::pin(reset(env, ending)).await?;
     leftovers.iter().for_each(|leftover| env.status(&format!("warning: {leftover}")));
     if global.format == Format::Json {
-        let mut value = ended_json(&ended);
-        value["cluster"] = json!(env.cluster);
-        value["restored"] = json!(rewind == ResetAction::Restore);
-        value["leftovers"] = json!(leftovers);
-        render::print_line(&value.to_string());
+        let reset = json!({ "cluster": env.cluster, "restored": rewind == ResetAction::Restore, "leftovers": leftovers });
+        render::print_line(&status::merged(ended_json(&ended), reset).to_string());
         return Ok(exit::OK);
     }
     let how = match rewind {

@@ -1,7 +1,7 @@
 //! Compares the table with the documentation, and checks that no hint names a refused command.
 
 use super::*;
-use crate::records::lab::{Open, Phase, Title};
+use crate::records::lab::{Open, Phase, TRIAL_SNAPSHOT, Title};
 use ktcw_model::host::DomainState::{Paused, Running, ShutOff};
 
 /// Changes of the table must show up in the documentation.
@@ -56,7 +56,7 @@ fn an_interrupted_restore_is_finished_by_the_command_that_started_it() {
     let open = Open::new(lab, phase, 1, begun);
     let own = open.snapshot();
     let in_trial = LabRecords { open: Some(Open { phase: Phase::Trial, ..open.clone() }), ..LabRecords::default() };
-    let of_trial = OpenRestore { snapshot: open.trial_snapshot().to_owned(), etcd_only: false };
+    let of_trial = OpenRestore { snapshot: TRIAL_SNAPSHOT.to_owned(), etcd_only: false };
     assert_eq!(command_to_finish(&of_trial, &in_trial, "lab"), "ktcw-vm lab check -c lab");
     let lab_records = LabRecords { open: Some(open), ..LabRecords::default() };
     let finishes = |snapshot: &str, etcd_only, lab_records: &LabRecords| {

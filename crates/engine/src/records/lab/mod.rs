@@ -5,7 +5,7 @@ mod open;
 mod sealed;
 mod shop_news;
 
-pub use open::{Baseline, Done, Open, Phase, Title};
+pub use open::{Baseline, Done, Open, Phase, TRIAL_SNAPSHOT, Title};
 pub use shop_news::ShopNews;
 
 use crate::error::reason::Reason;
@@ -238,7 +238,13 @@ impl<L: LabDefinition> LabRecords<L> {
 
     /// Whether it is the snapshot to which the trials of the open lab return.
     pub(crate) fn is_trial_snapshot(&self, snapshot: &str) -> bool {
-        self.open.as_ref().is_some_and(|open| open.trial_snapshot() == snapshot)
+        self.open.is_some() && snapshot == TRIAL_SNAPSHOT
+    }
+
+    /// Makes this the open lab. The number of its incident is never used again.
+    pub fn begin(&mut self, open: Open<L>) {
+        self.incidents = self.incidents.max(open.incident.unwrap_or_default());
+        self.open = Some(open);
     }
 
     /// Records a look at the solution of a lab, which counts until that lab is solved.

@@ -10,6 +10,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The name of the snapshot that keeps the repair during a trial. No lab's snapshot can have it.
+pub const TRIAL_SNAPSHOT: &str = "before-lab-trial";
+
 /// Phase of the open lab, saved before it begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -199,11 +202,6 @@ impl<L: LabDefinition> Open<L> {
     /// The name of the snapshot that `lab reset` restores.
     pub fn snapshot(&self) -> String {
         self.baseline.snapshot.clone().unwrap_or_else(|| format!("lab-{}", self.lab.name()))
-    }
-
-    /// The name of the snapshot that keeps the repair during a trial. No lab's snapshot can have it.
-    pub fn trial_snapshot(&self) -> &'static str {
-        "before-lab-trial"
     }
 
     /// The journal's step for the injection of its faults.
