@@ -32,6 +32,7 @@ jobs:
           - hosts
           - release
           - default-cluster
+          - cheats
           - killed-drills
           - interruptions
           - sizes

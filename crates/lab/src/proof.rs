@@ -52,7 +52,7 @@ pub struct Proof {
 pub enum Scope {
     /// Its solution, and the cheats.
     Whole,
-    /// Only its solution, which takes a third of the time.
+    /// Only its solution, which takes about half of the time.
     WithoutCheats,
 }
 

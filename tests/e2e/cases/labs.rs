@@ -11,8 +11,16 @@ use std::time::{Duration, Instant};
 /// How long a cluster may take to recover after a repair.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-pub(crate) fn passes_its_test(rig: &Rig, name: &str) {
-    step(&rig.run(&["lab", "test", name]).exits(0).mentions(&format!("PASS  {name}")).err);
+fn passes_its_test(rig: &Rig, name: &str, options: &[&str]) {
+    step(&rig.run(&[&["lab", "test", name], options].concat()).exits(0).mentions(&format!("PASS  {name}")).err);
+}
+
+pub(crate) fn is_solved_by_its_solution(rig: &Rig, name: &str) {
+    passes_its_test(rig, name, &["--no-cheats"]);
+}
+
+pub(crate) fn is_solved_by_no_cheat(rig: &Rig, name: &str) {
+    passes_its_test(rig, name, &[]);
 }
 
 /// Writes a lab whose fault stops kube-proxy on the worker with `fault`, and whose solution is `solution`.

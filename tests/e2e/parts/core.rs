@@ -160,16 +160,27 @@ fn incidents() -> Vec<Test> {
     ]
 }
 
-fn lab(lab: Lab) -> Test {
+/// The cluster for a lab, and the minutes that `lab test --no-cheats` takes on it.
+fn shape_and_minutes(lab: &Lab) -> (&'static Shape, f64) {
     // The shape with two workers needs add-ons that take long to build.
     let workers = if lab.needs.workers == 2 { 3 } else { lab.needs.workers };
     let shape = smallest(lab.needs.members, workers);
     let minutes_of_variant = if shape == PAIR { 12.0 } else { 22.0 } + 25.0 * lab.trials.len() as f64;
-    let minutes = minutes_of_variant * lab.variant_names().len() as f64;
+    (shape, minutes_of_variant * lab.variant_names().len() as f64)
+}
+
+fn lab(lab: Lab) -> Test {
+    let (shape, minutes) = shape_and_minutes(&lab);
     let has_trial = !lab.trials.is_empty();
-    let test = named(format!("lab::{}", lab.name), shape, minutes, move |rig| labs::passes_its_test(rig, &lab.name))
+    let test = named(format!("lab::{}", lab.name), shape, minutes, move |rig| labs::is_solved_by_its_solution(rig, &lab.name))
         .proves(&["lab test"]);
     if has_trial { test.takes_long() } else { test }
+}
+
+/// The whole `lab test`. Its cheats wait and boot for so long that it does not fit into the core.
+pub(super) fn lab_with_cheats(lab: Lab) -> Test {
+    let (shape, minutes) = shape_and_minutes(&lab);
+    named(format!("cheats::{}", lab.name), shape, minutes * 2.3, move |rig| labs::is_solved_by_no_cheat(rig, &lab.name))
 }
 
 fn drill(drill: Drill) -> Test {

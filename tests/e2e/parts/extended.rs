@@ -1,6 +1,8 @@
 //! The tests beyond the core: valuable but long ones, for hosts with KVM, and the benchmarks.
 
-use super::core::{killed_drill, killed_drill_and_down, killed_drill_until_a_timer_fires, killed_drill_until_the_watchdog_acts};
+use super::core::{
+    killed_drill, killed_drill_and_down, killed_drill_until_a_timer_fires, killed_drill_until_the_watchdog_acts, lab_with_cheats,
+};
 use super::{ADDON_IMAGES, ADDONS, ETCD, OLD_VERSIONS, PAIR, REDIS, REPLICAS, alone, name_of, named, on, on_host, up};
 use crate::bench;
 use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
@@ -31,6 +33,7 @@ const POSTGRESQL: &str = "setup/container-images.sh examples/postgresql";
 pub(super) fn parts() -> Vec<Part> {
     let extended = [
         ("default-cluster", default_cluster()),
+        ("cheats", ktcw_lab::catalogue::labs(None).expect("valid labs").into_iter().map(lab_with_cheats).collect()),
         ("killed-drills", killed_drills()),
         ("interruptions", interruptions()),
         ("sizes", sizes()),
