@@ -364,6 +364,48 @@ fn with_a_blind_incident() {
     assert!(stored().contains("full-disk") && stored().contains("\"saw_solution\": true"), "{}", stored());
 }
 
+/// Three students and their teacher, each with a result or an open lab.
+#[test]
+fn with_a_class() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let original = kept_cluster(parent.path());
+    let plan = original.load_plan().expect("readable").expect("a plan");
+    let fork = |name: &str| {
+        let spec = ktcw_model::spec::ClusterSpec {
+            name: ktcw_model::spec::ClusterName::parse(name).expect("a name"),
+            ..plan.spec.clone()
+        };
+        let resolved = ktcw_model::plan::Resolved { fork_of: Some(plan.cluster.clone()), ..plan.resolved.clone() };
+        ktcw_engine::samples::cluster_dir(parent.path(), &ktcw_model::plan::plan(&spec, &resolved))
+    };
+    let begun = jiff::Timestamp::UNIX_EPOCH;
+    let attempt = |name: &str| {
+        let lab = catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == name).expect("it exists");
+        Open::new(lab, Phase::Open, 1, begun)
+    };
+    let solved = |name: &str, hints: usize| {
+        let mut result = Open { hints, solved: Some(begun + std::time::Duration::from_secs(400)), ..attempt(name) }
+            .result(begun - std::time::Duration::from_secs(1));
+        result.outage_ms = Some(95_000);
+        (name.to_owned(), result)
+    };
+    let save =
+        |dir: &ClusterDir, records: LabRecords<Lab>| dir.save_labs(&dir.lock("lab").expect("free"), &records).expect("saved");
+    let lesson = Open { steps_done: 1, hit: vec![NodeName::worker(0)], ..attempt("lesson-scheduler") };
+    save(&original, LabRecords { open: Some(lesson), done: [solved("lesson-etcd", 0)].into(), incidents: 0 });
+    let done = [solved("full-disk", 2), solved("nospace", 0)].into();
+    save(&fork("student-10"), LabRecords { open: None, done, incidents: 2 });
+    save(
+        &fork("student-9"),
+        LabRecords {
+            open: Some(Open { incident: Some(1), phase: Phase::Waiting, ..attempt("full-disk") }),
+            ..LabRecords::default()
+        },
+    );
+    fork("student-2");
+    cases_with_cluster("tests/cli/lab-class/*.trycmd", parent.path()).run();
+}
+
 /// The start of a custom lab was interrupted: it restarts without its file, and hints name only the command that finishes it.
 #[test]
 fn with_a_custom_lab_whose_start_was_interrupted() {

@@ -22,6 +22,7 @@ const WITHOUT_CLUSTER: &[&str] = &[
     "image import",
     "image list",
     "image prune",
+    "lab board --prefix",
     "lab list --schema",
     "libvirt",
     "list",

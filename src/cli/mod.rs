@@ -125,7 +125,9 @@ fn may_change_state(verb: &Verb) -> bool {
                 | DrillCommand::Shrink(_)
         ),
         Verb::Fault(command) => !matches!(command, FaultCommand::List),
-        Verb::Lab(args) => !matches!(args.command, LabCommand::List(_) | LabCommand::Status(_) | LabCommand::Attend),
+        Verb::Lab(args) => {
+            !matches!(args.command, LabCommand::List(_) | LabCommand::Board(_) | LabCommand::Status(_) | LabCommand::Attend)
+        }
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
         Verb::Setup(_) | Verb::Etcd(_) | Verb::Trace(_) => false,
@@ -166,6 +168,10 @@ fn connects_to_nodes(verb: &Verb) -> bool {
         // These enter the namespace of the new cluster themselves.
         Verb::Fork(_) | Verb::Run(_) => false,
         Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::Fork(_)),
+        // For a class, the command enters the namespace of each fork itself.
+        Verb::Lab(args) => {
+            !matches!(args.command, LabCommand::Board(_) | LabCommand::Forget(_)) && args.command.starts_on_forks().is_none()
+        }
         Verb::Doctor(args) => args.running,
         Verb::Image(args) => matches!(args.command, ImageCommand::Load { .. } | ImageCommand::Unload { .. }),
         _ => true,
@@ -306,10 +312,12 @@ mod tests {
         };
         assert!(connects("ktcw-vm doctor --running -c lab2"));
         assert!(!connects("ktcw-vm doctor -c lab2"));
-        for words in ["verify", "status", "start", "top", "drill list", "snapshot save one", "node add", "etcdctl get x"] {
+        for words in
+            ["verify", "status", "start", "top", "drill list", "snapshot save one", "node add", "etcdctl get x", "lab next"]
+        {
             assert!(connects(&format!("ktcw-vm {words}")), "{words}");
         }
-        for words in ["down", "list", "plan", "image list"] {
+        for words in ["down", "list", "plan", "image list", "lab board", "lab next --prefix student-"] {
             assert!(!connects(&format!("ktcw-vm {words}")), "{words}");
         }
     }

@@ -22,6 +22,9 @@ pub(super) fn purpose(cli: &Cli, connects_to_nodes: bool) -> Option<&'static str
             ktcw_state::ClusterDir::exists(&env.state_dir, &env.cluster).then_some("create the network namespace of a fork")
         }
         Verb::Down(down) => deletes_fork(&env, down).then_some("delete the network namespace of a fork"),
+        Verb::Lab(args) if let Some(prefix) = args.command.starts_on_forks() => {
+            has_fork_with_prefix(&env, prefix).then_some("enter the network namespaces of the forks")
+        }
         verb if lacks_namespaces_for_build(verb) => Some("build the VM image, because you may not create user namespaces"),
         _ => (connects_to_nodes && must_change(&env)).then_some("enter the network namespace of the cluster"),
     }
@@ -44,7 +47,10 @@ fn creates_fork(verb: &Verb) -> bool {
 }
 
 fn deletes_fork(env: &Env, down: &Down) -> bool {
-    let Some(prefix) = &down.prefix else { return is_fork(env) };
+    down.prefix.as_ref().map_or_else(|| is_fork(env), |prefix| has_fork_with_prefix(env, prefix))
+}
+
+fn has_fork_with_prefix(env: &Env, prefix: &str) -> bool {
     let clusters = ktcw_state::list(&env.state_dir).unwrap_or_default();
     clusters.iter().any(|listed| listed.name.as_str().starts_with(prefix) && is_fork(&env.of(&listed.name)))
 }

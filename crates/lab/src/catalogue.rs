@@ -1,6 +1,7 @@
 //! Reads the built-in labs of `labs/`, and users' files.
 
 use crate::format::{Lab, Needs};
+use crate::pairs;
 use crate::validate::problems;
 use ktcw_fault::choose::TargetRequest;
 use ktcw_fault::model::fault::{Fault, describe_toml_error};
@@ -9,23 +10,53 @@ use ktcw_model::toml_file::{self, TomlError};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// The built-in labs, in the order of `lab list`.
-const BUILT_IN: [(&str, &str); 15] = [
-    ("lost-quorum.toml", include_str!("../../../labs/lost-quorum.toml")),
-    ("scheduler-kubeconfig.toml", include_str!("../../../labs/scheduler-kubeconfig.toml")),
-    ("kube-proxy-rules.toml", include_str!("../../../labs/kube-proxy-rules.toml")),
-    ("clock-skew.toml", include_str!("../../../labs/clock-skew.toml")),
-    ("failed-upgrade.toml", include_str!("../../../labs/failed-upgrade.toml")),
-    ("full-disk.toml", include_str!("../../../labs/full-disk.toml")),
-    ("nospace.toml", include_str!("../../../labs/nospace.toml")),
-    ("partitioned-leader.toml", include_str!("../../../labs/partitioned-leader.toml")),
-    ("expired-certificate.toml", include_str!("../../../labs/expired-certificate.toml")),
-    ("kubelet-certificate.toml", include_str!("../../../labs/kubelet-certificate.toml")),
-    ("unit-not-enabled.toml", include_str!("../../../labs/unit-not-enabled.toml")),
-    ("replicas-on-one-worker.toml", include_str!("../../../labs/replicas-on-one-worker.toml")),
-    ("wrong-peer-url.toml", include_str!("../../../labs/wrong-peer-url.toml")),
-    ("corrupt-member.toml", include_str!("../../../labs/corrupt-member.toml")),
-    ("restore-from-backup.toml", include_str!("../../../labs/restore-from-backup.toml")),
+/// The name and the text of each of these files in `labs/`.
+macro_rules! files {
+    ($($name:literal),* $(,)?) => {
+        &[$((concat!($name, ".toml"), include_str!(concat!("../../../labs/", $name, ".toml")))),*]
+    };
+}
+
+/// The built-in labs. The order of the lessons is that of the course.
+const BUILT_IN: &[(&str, &str)] = files![
+    "lost-quorum",
+    "scheduler-kubeconfig",
+    "kube-proxy-rules",
+    "clock-skew",
+    "failed-upgrade",
+    "full-disk",
+    "nospace",
+    "partitioned-leader",
+    "expired-certificate",
+    "kubelet-certificate",
+    "unit-not-enabled",
+    "replicas-on-one-worker",
+    "wrong-peer-url",
+    "corrupt-member",
+    "restore-from-backup",
+    "dead-webhook",
+    "dead-apiservice",
+    "orphaned-finalizer",
+    "memory-limit",
+    "impatient-probe",
+    "full-quota",
+    "missing-secret-key",
+    "budget-blocks-drain",
+    "missing-role",
+    "dns-config",
+    "wrong-service",
+    "forward-chain",
+    "no-pod-addresses",
+    "pending-claim",
+    "broken-runtime",
+    "disk-pressure",
+    "orders-in-emptydir",
+    "lesson-etcd",
+    "lesson-apiserver",
+    "lesson-controller-manager",
+    "lesson-scheduler",
+    "lesson-kubelet",
+    "lesson-kube-proxy",
 ];
 
 /// The maximum size of a lab file in bytes.
@@ -104,7 +135,7 @@ impl Loader {
     }
 }
 
-/// The built-in labs, followed by those of a directory (each `*.toml` in it).
+/// The built-in labs and their pairs, followed by the labs of a directory (each `*.toml` in it).
 ///
 /// # Errors
 /// [`BadLabs`] lists unreadable or invalid files and duplicate names. It also reports a directory that cannot be read or has no
@@ -113,6 +144,9 @@ pub fn entries(directory: Option<&Path>) -> Result<Vec<Entry>, BadLabs> {
     let mut loader = Loader::default();
     for (file, text) in BUILT_IN {
         loader.add(file, parse(text).map(|lab| Entry { lab, file: None }));
+    }
+    for lab in pairs::of(&loader.labs.iter().map(|(_, entry)| &entry.lab).collect::<Vec<_>>()) {
+        loader.add("a built-in pair", Ok(Entry { lab, file: None }));
     }
     if let Some(directory) = directory {
         loader.add_directory(directory);
@@ -162,7 +196,7 @@ pub fn parse(text: &str) -> Result<Lab, LabFileError> {
 
 /// What the choice of targets needs to know about a lab with this fault.
 pub fn request(lab: &Lab, fault: Fault) -> TargetRequest {
-    let Needs { members: min_members, workers: min_workers } = lab.needs;
+    let Needs { members: min_members, workers: min_workers, .. } = lab.needs;
     TargetRequest { name: lab.name.clone(), fault, target: lab.hit.clone(), min_members, min_control_planes: 0, min_workers }
 }
 

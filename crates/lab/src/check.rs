@@ -7,11 +7,11 @@
 use crate::cluster::{LabCluster, ensure_attended};
 use crate::debrief;
 use crate::format::Lab;
-use crate::grade::{Graded, Score};
+use crate::grade::{Graded, Score, finishes_step};
 use crate::logbook::Logbook;
 use crate::lookup::refused;
 use crate::trial::{self, Outcome};
-use crate::{harm, quick_checks, records};
+use crate::{harm, lesson, quick_checks, records};
 use jiff::Timestamp;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
@@ -40,6 +40,8 @@ pub struct Report {
     pub notes: Vec<String>,
     /// Why a trial says nothing about the repair. This check then does not count.
     pub proved_nothing: Option<String>,
+    /// The step of a lesson that this check has finished, unless it was the last.
+    pub finished_step: Option<u8>,
     /// The result, if the lab is solved.
     pub solved: Option<Solved>,
 }
@@ -84,9 +86,11 @@ pub async fn check(env: &Env) -> Result<Checked, OpError> {
         score: Score::of(Vec::new()),
         notes: Vec::new(),
         proved_nothing: None,
+        finished_step: None,
         solved: None,
     };
     grade(&mut cluster, &mut report).await?;
+    report.finished_step = lesson::current_step(&report.open).filter(|_| finishes_step(&report.open, &report.score));
     if report.proved_nothing.is_none() {
         cluster.update(|open| records::record_score(open, &report.score, asked))?;
     }

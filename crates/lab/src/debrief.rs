@@ -35,13 +35,22 @@ struct Page<'a> {
 
 /// A result in a few words, such as `solved in 11 min 05 s · 1 hint`.
 pub fn summary(result: &Done) -> String {
-    let mut parts = vec![match (result.solved, result.solved_after_s) {
-        (true, Some(seconds)) if seconds < 60 => format!("solved in {seconds} s"),
-        (true, Some(seconds)) => format!("solved in {}", human(Duration::from_secs(seconds))),
+    let outcome = match (result.solved, result.solved_after_s) {
+        (true, Some(seconds)) => format!("solved in {}", learners_time(seconds)),
         (true, None) => "solved".to_owned(),
         (false, _) => format!("{} of {} points", result.best, result.of),
-    }];
-    parts.push(if result.hints == 0 { "no hints".to_owned() } else { counted(result.hints, "hint") });
+    };
+    format!("{outcome} · {}", help(result))
+}
+
+/// The time that a learner has taken, which has no fractions of seconds.
+pub fn learners_time(seconds: u64) -> String {
+    if seconds < 60 { format!("{seconds} s") } else { human(Duration::from_secs(seconds)) }
+}
+
+/// The hints, the look at the solution and the retries of a result.
+pub fn help(result: &Done) -> String {
+    let mut parts = vec![if result.hints == 0 { "no hints".to_owned() } else { counted(result.hints, "hint") }];
     parts.extend(result.saw_solution.then(|| "with a look at the solution".to_owned()));
     parts.extend((result.retries > 0).then(|| format!("try {}", result.retries.saturating_add(1))));
     parts.join(" · ")

@@ -1,10 +1,11 @@
 //! Turns what the user has asked for into one attempt: the lab, its variant, and the moment of its faults. The seed decides all three.
 
 use crate::catalogue::Entry;
-use crate::format::{Lab, Level, ShopUse, Topic};
+use crate::format::{Lab, Level, Topic};
+use crate::needs::lacking;
 use crate::shop::installation;
 use jiff::Timestamp;
-use ktcw_engine::records::lab::{Baseline, LabRecords, Open, Phase};
+use ktcw_engine::records::lab::{Baseline, LabRecords, Open, Phase, Progress};
 use ktcw_engine::{OpError, Reason};
 use ktcw_model::plan::Plan;
 use rand::rngs::StdRng;
@@ -32,17 +33,49 @@ pub struct Wish {
 pub enum Choice {
     /// The user has named it.
     Named(Box<Entry>),
-    /// One that is not solved yet, as a blind incident.
-    Random {
-        /// The labs to draw from.
-        among: Vec<Entry>,
-        /// Only labs of this level.
-        level: Option<Level>,
-        /// Only labs about this topic.
-        topic: Option<Topic>,
-    },
+    /// One that is not solved yet. Unless it is a lesson, it is a blind incident.
+    Drawn(Pool),
     /// `lab test` wants this variant, and no result.
     Test(Box<Entry>, Option<String>),
+}
+
+/// The labs from which one is drawn.
+#[derive(Debug, Clone)]
+pub struct Pool {
+    /// All labs, with the lessons in the order of the course.
+    pub among: Vec<Entry>,
+    /// Only incidents of this level.
+    pub level: Option<Level>,
+    /// Only incidents about this topic.
+    pub topic: Option<Topic>,
+    /// Which of them come first.
+    pub order: Order,
+}
+
+/// Which labs are drawn first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// Any incident.
+    Random,
+    /// The lessons, and then the incidents level by level.
+    EasiestFirst,
+}
+
+impl Pool {
+    fn begins_with_the_course(&self) -> bool {
+        self.order == Order::EasiestFirst && self.level.is_none() && self.topic.is_none()
+    }
+
+    fn admits(&self, lab: &Lab) -> bool {
+        self.level.is_none_or(|level| lab.level == level) && self.topic.is_none_or(|topic| lab.topic == Some(topic))
+    }
+}
+
+impl Wish {
+    /// The user's seed, or else one from the clock.
+    pub(crate) fn seed_at(&self, now: Timestamp) -> u64 {
+        self.seed.unwrap_or(now.as_millisecond().unsigned_abs() % 1_000_000)
+    }
 }
 
 impl Choice {
@@ -50,29 +83,27 @@ impl Choice {
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
             Choice::Named(entry) | Choice::Test(entry, _) => Some(&entry.lab.name),
-            Choice::Random { .. } => None,
+            Choice::Drawn(_) => None,
         }
     }
 }
 
-/// What a cluster lacks for a lab, if anything.
-pub fn lacking(lab: &Lab, plan: &Plan) -> Option<String> {
-    let for_shop = installation::lacking(plan).filter(|_| lab.shop == Some(ShopUse::Required));
-    lab.needs.missing(plan.controllers().count(), plan.workers().count()).or(for_shop.map(str::to_owned))
-}
-
 /// Decides everything about a new attempt that does not depend on the running cluster.
-pub(crate) fn draw(wish: &Wish, records: &LabRecords<Lab>, plan: &Plan, now: Timestamp) -> Result<Open<Lab>, OpError> {
-    let seed = wish.seed.unwrap_or(now.as_millisecond().unsigned_abs() % 1_000_000);
+///
+/// # Errors
+/// `Kind::Usage` if the lab does not fit the cluster, or none is left to draw.
+pub fn draw(
+    wish: &Wish,
+    records: &LabRecords<Lab>,
+    progress: &Progress,
+    plan: &Plan,
+    now: Timestamp,
+) -> Result<Open<Lab>, OpError> {
+    let seed = wish.seed_at(now);
     let mut random = StdRng::seed_from_u64(seed);
     let entry = match &wish.choice {
         Choice::Named(entry) | Choice::Test(entry, _) => entry,
-        Choice::Random { among, level, topic } => {
-            let is_wanted =
-                |lab: &Lab| level.is_none_or(|level| lab.level == level) && topic.is_none_or(|topic| lab.topic == Some(topic));
-            let wanted: Vec<&Entry> = among.iter().filter(|entry| is_wanted(&entry.lab)).collect();
-            draw_unsolved(wanted, records, plan, &mut random)?
-        }
+        Choice::Drawn(pool) => pick(pool, progress, records.open.as_ref().map(|open| &open.lab), plan, &mut random)?,
     };
     let variant = match &wish.choice {
         Choice::Test(_, variant) => variant.clone(),
@@ -80,11 +111,12 @@ pub(crate) fn draw(wish: &Wish, records: &LabRecords<Lab>, plan: &Plan, now: Tim
     };
     let mut open = attempt_at(entry, variant, plan, Open::new(entry.lab.clone(), Phase::Saving, seed, now))?;
     open.delay = wish.delay.clone().map(|range| random.random_range(range));
-    open.incident = wish.choice.name().is_none().then(|| records.incidents.saturating_add(1));
+    let is_blind = wish.choice.name().is_none() && !entry.lab.is_lesson();
+    open.incident = is_blind.then(|| records.incidents.saturating_add(1));
     open.is_test = matches!(wish.choice, Choice::Test(..));
-    open.baseline.snapshot = (open.incident.is_some() || open.is_test).then(|| SHARED_SNAPSHOT.to_owned());
+    open.baseline.snapshot = (wish.choice.name().is_none() || open.is_test).then(|| SHARED_SNAPSHOT.to_owned());
     // A lab is not solved unaided by closing it between the look at its solution and the repair.
-    open.saw_solution = records.done.get(&entry.lab.name).is_some_and(|done| done.saw_solution && !done.solved);
+    open.saw_solution = progress.knows_solution(&entry.lab.name);
     Ok(open)
 }
 
@@ -98,6 +130,8 @@ pub(crate) fn again(earlier: &Open<Lab>, entry: &Entry, plan: &Plan, now: Timest
         hit: Vec::new(),
         begun: if earlier.solved.is_some() { now } else { earlier.begun },
         solved: None,
+        steps_done: 0,
+        is_forgotten: false,
         retries: earlier.retries.saturating_add(was_alerted.into()),
         delay: None,
         remembered: Default::default(),
@@ -109,36 +143,57 @@ pub(crate) fn again(earlier: &Open<Lab>, entry: &Entry, plan: &Plan, now: Timest
 
 /// Puts one variant of a lab into an attempt, if the cluster is fit for it.
 fn attempt_at(entry: &Entry, variant: Option<String>, plan: &Plan, open: Open<Lab>) -> Result<Open<Lab>, OpError> {
-    if let Some(missing) = lacking(&entry.lab, plan) {
-        return Err(OpError::usage(format!("lab {} needs {missing}", entry.lab.name))
-            .hint(format!("ktcw-vm lab list -c {}", plan.cluster)));
+    if let Some(lack) = lacking(&entry.lab, plan) {
+        return Err(OpError::usage(format!("lab {} needs {}", entry.lab.name, lack.what))
+            .hint(lack.command.unwrap_or_else(|| format!("ktcw-vm lab list -c {}", plan.cluster))));
     }
     let has_shop = entry.lab.shop.is_some() && installation::lacking(plan).is_none();
     let lab = entry.lab.in_variant(variant.as_deref());
     Ok(Open { lab, variant, file: entry.file.clone(), baseline: Baseline { has_shop, ..open.baseline }, ..open })
 }
 
-fn draw_unsolved<'a>(
-    mut labs: Vec<&'a Entry>,
-    records: &LabRecords<Lab>,
+/// Chooses one of the labs that fit the cluster and are not solved. `ending` is the lab that `lab next` ends.
+fn pick<'a>(
+    pool: &'a Pool,
+    progress: &Progress,
+    ending: Option<&Lab>,
     plan: &Plan,
     random: &mut StdRng,
 ) -> Result<&'a Entry, OpError> {
     let none = |why: &str, advice: &str| {
         OpError::usage(why.to_owned()).reason(Reason::NotFound).hint(format!("ktcw-vm lab list -c {} {advice}", plan.cluster))
     };
-    labs.retain(|entry| lacking(&entry.lab, plan).is_none());
+    let (lessons, mut labs): (Vec<&Entry>, Vec<&Entry>) =
+        pool.among.iter().filter(|entry| lacking(&entry.lab, plan).is_none()).partition(|entry| entry.lab.is_lesson());
+    if let Some(lesson) = next_lesson(&lessons, progress, ending).filter(|_| pool.begins_with_the_course()) {
+        return Ok(lesson);
+    }
+    labs.retain(|entry| pool.admits(&entry.lab));
     if labs.is_empty() {
         return Err(none("no such lab fits this cluster", "shows what each needs"));
     }
-    labs.retain(|entry| !records.done.get(&entry.lab.name).is_some_and(|done| done.solved));
-    // The lab that `lab next` ends has just been revealed.
+    labs.retain(|entry| !progress.has_solved(&entry.lab.name));
+    // The lab that ends has just been revealed.
     if labs.len() > 1 {
-        labs.retain(|entry| records.open.as_ref().is_none_or(|open| open.lab.name != entry.lab.name));
+        labs.retain(|entry| ending.is_none_or(|ending| ending.name != entry.lab.name));
+    }
+    if pool.order == Order::EasiestFirst {
+        let easiest = labs.iter().map(|entry| entry.lab.level).min();
+        labs.retain(|entry| Some(entry.lab.level) == easiest);
     }
     labs.choose(random)
         .copied()
         .ok_or_else(|| none("you have solved every such lab that fits this cluster", "shows them; start one by its name"))
+}
+
+/// The first unsolved lesson after the one that ends. A learner who is in an incident has left the course.
+fn next_lesson<'a>(lessons: &[&'a Entry], progress: &Progress, ending: Option<&Lab>) -> Option<&'a Entry> {
+    let passed = match ending {
+        Some(lab) if !lab.is_lesson() => return None,
+        Some(lab) => lessons.iter().position(|entry| entry.lab.name == lab.name).map_or(0, |index| index + 1),
+        None => 0,
+    };
+    lessons.iter().skip(passed).find(|entry| !progress.has_solved(&entry.lab.name)).copied()
 }
 
 #[cfg(test)]
@@ -150,19 +205,31 @@ mod tests {
 
     fn random(level: Option<Level>, topic: Option<Topic>, seed: u64) -> Wish {
         let among = entries(None).expect("built in");
-        Wish { choice: Choice::Random { among, level, topic }, seed: Some(seed), delay: None }
+        Wish { choice: Choice::Drawn(Pool { among, level, topic, order: Order::Random }), seed: Some(seed), delay: None }
     }
 
     fn drawn(wish: &Wish, records: &LabRecords<Lab>, members: u64, workers: u64) -> Result<Open<Lab>, OpError> {
-        draw(wish, records, &samples::plan("ktcw", members, workers, Accel::Tcg), Timestamp::UNIX_EPOCH)
+        draw(
+            wish,
+            records,
+            &Progress(records.done.clone()),
+            &samples::plan("ktcw", members, workers, Accel::Tcg),
+            Timestamp::UNIX_EPOCH,
+        )
     }
 
-    /// What a hundred seeds draw.
+    const SEEDS: u64 = 500;
+
+    /// What many seeds draw.
     fn all(wish: &Wish, records: &LabRecords<Lab>, members: u64, workers: u64) -> Vec<Open<Lab>> {
         let plan = samples::plan("ktcw", members, workers, Accel::Tcg);
-        let of_seed =
-            |seed| draw(&Wish { seed: Some(seed), ..wish.clone() }, records, &plan, Timestamp::UNIX_EPOCH).expect("a lab");
-        (0..100).map(of_seed).collect()
+        let progress = Progress(records.done.clone());
+        let mut wish = wish.clone();
+        let of_seed = |seed| {
+            wish.seed = Some(seed);
+            draw(&wish, records, &progress, &plan, Timestamp::UNIX_EPOCH).expect("a lab")
+        };
+        (0..SEEDS).map(of_seed).collect()
     }
 
     #[test]
@@ -172,7 +239,7 @@ mod tests {
         let incidents = all(&random(None, None, 0), &none, 3, 2);
         assert!(incidents.iter().all(|open| open.is_blind() && open.snapshot() == SHARED_SNAPSHOT && open.baseline.has_shop));
         let names: BTreeSet<&String> = incidents.iter().map(|open| &open.lab.name).collect();
-        assert_eq!(names.len(), entries(None).expect("built in").len());
+        assert_eq!(names.len(), entries(None).expect("built in").iter().filter(|entry| !entry.lab.is_lesson()).count());
         let of_scheduler = incidents.iter().filter(|open| open.lab.name == "scheduler-kubeconfig");
         assert_eq!(of_scheduler.map(|open| &open.variant).collect::<BTreeSet<_>>().len(), 2);
     }
@@ -196,11 +263,40 @@ mod tests {
     }
 
     #[test]
+    fn next_goes_through_the_course_and_then_through_the_incidents_from_easy_to_hard() {
+        let among = entries(None).expect("built in");
+        let course: Vec<String> =
+            among.iter().filter(|entry| entry.lab.is_lesson()).map(|entry| entry.lab.name.clone()).collect();
+        let count = among.len();
+        let next = Wish {
+            choice: Choice::Drawn(Pool { among, level: None, topic: None, order: Order::EasiestFirst }),
+            ..random(None, None, 1)
+        };
+        let mut records = LabRecords::default();
+        let mut played = Vec::new();
+        for _ in 0..count {
+            let open = Open { solved: Some(Timestamp::UNIX_EPOCH), ..drawn(&next, &records, 3, 2).expect("a lab") };
+            records.done.insert(open.lab.name.clone(), open.result(Timestamp::UNIX_EPOCH));
+            records.open = Some(open.clone());
+            played.push(open);
+        }
+        assert!(drawn(&next, &records, 3, 2).is_err(), "all are solved");
+        let (lessons, incidents) = played.split_at(course.len());
+        assert!(lessons.iter().map(|open| &open.lab.name).eq(&course) && !lessons.iter().any(Open::is_blind));
+        assert!(incidents.iter().all(Open::is_blind) && incidents.is_sorted_by_key(|open| open.lab.level));
+
+        let after =
+            |open: &Open<Lab>| drawn(&next, &LabRecords { open: Some(open.clone()), ..Default::default() }, 3, 2).expect("a lab");
+        assert_eq!(after(&lessons[0]).lab.name, course[1], "an unsolved lesson can be skipped");
+        assert!(after(&incidents[0]).is_blind(), "an incident is never followed by a lesson");
+    }
+
+    #[test]
     fn the_delay_is_anywhere_in_its_range() {
         let range = Duration::from_secs(300)..=Duration::from_secs(1200);
         let wish = Wish { delay: Some(range.clone()), ..random(None, None, 0) };
         let delays: BTreeSet<Duration> = all(&wish, &LabRecords::default(), 1, 1).iter().filter_map(|open| open.delay).collect();
-        assert!(delays.len() == 100 && delays.iter().all(|delay| range.contains(delay)));
+        assert!(delays.len() as u64 == SEEDS && delays.iter().all(|delay| range.contains(delay)));
     }
 
     #[test]

@@ -86,6 +86,16 @@ impl Lab {
         lab
     }
 
+    /// How many steps it has as a lesson. An incident has none.
+    pub fn steps(&self) -> u8 {
+        self.solution.iter().filter_map(|part| part.step).max().unwrap_or(0)
+    }
+
+    /// Whether it leads the learner through its solution, instead of hiding that.
+    pub fn is_lesson(&self) -> bool {
+        self.steps() > 0
+    }
+
     /// Whether no repair can bring back the orders from before the alert.
     pub(crate) fn loses_orders(&self) -> bool {
         self.faults.iter().any(|fault| fault.loses_orders)
@@ -93,7 +103,9 @@ impl Lab {
 }
 
 /// The part of a cluster that a lab is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display, EnumString, VariantNames)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display, EnumString, VariantNames,
+)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum Topic {
@@ -213,7 +225,9 @@ pub struct Cleanup {
 }
 
 /// How much experience a lab expects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display, EnumString, VariantNames)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display, EnumString, VariantNames,
+)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum Level {
@@ -235,31 +249,30 @@ impl LabDefinition for Lab {
     }
 }
 
-/// Minimum size of the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// The smallest cluster for a lab.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Needs {
     /// etcd members, 1 to 7.
     pub members: u8,
     /// Worker nodes, 0 to 50.
     pub workers: u8,
+    /// Add-ons, by their names for `up --addons`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addons: Vec<String>,
 }
 
 impl Default for Needs {
     fn default() -> Needs {
-        Needs { members: 1, workers: 0 }
+        Needs::nodes(1, 0)
     }
 }
 
 impl Needs {
-    /// Says what a cluster of this size lacks, or returns `None` if it is large enough.
-    pub fn missing(&self, members: usize, workers: usize) -> Option<String> {
-        shortage("etcd member", self.members, members).or_else(|| shortage("worker", self.workers, workers))
+    /// So many nodes, and no add-on.
+    pub(crate) fn nodes(members: u8, workers: u8) -> Needs {
+        Needs { members, workers, addons: Vec::new() }
     }
-}
-
-fn shortage(what: &str, needs: u8, has: usize) -> Option<String> {
-    (has < usize::from(needs)).then(|| format!("{needs} {what}{}, the cluster has {has}", if needs == 1 { "" } else { "s" }))
 }
 
 /// Where a script runs.
@@ -332,6 +345,9 @@ pub struct LabCheck {
     /// The only variant that has it. Default: all have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub variant: Option<String>,
+    /// In a lesson, the step that it grades. It does not run before that step, or after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<u8>,
     /// Points, 1 to 100. If it runs on several VMs, each of them gives an equal share.
     pub points: u16,
     /// Where the script runs. Default: on the host.
@@ -359,6 +375,12 @@ pub struct Solved {
     /// Shell commands with placeholders for names and addresses (`{hit}`, `{hit_ip}`, `{first}`, `{node}` …).
     #[serde(default)]
     pub run: Vec<String>,
+    /// The commands are meant to fail, because they show what is broken. `lab test` proves that each of them does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fails: bool,
+    /// Makes the lab a lesson. The learner sees this part as the task of this step, counted from 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<u8>,
     /// Repeat the commands for each of these VMs, as `{node}` and `{ip}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) each: Option<RunOn>,

@@ -2,6 +2,8 @@
 //! The lab is solved when every check passes on every VM. Until then, a learner sees only the symptoms of the others.
 
 use crate::format::{Lab, LabCheck};
+use crate::lesson::{self, Turn};
+use ktcw_engine::records::lab::Open;
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
@@ -154,10 +156,23 @@ pub fn one_line(text: &str) -> String {
     if clean.chars().count() <= 160 { clean } else { clean.chars().take(159).chain(['…']).collect() }
 }
 
-/// Grades a lab's own checks. `outcomes` has the results of each, in the lab's order. A check without results has not passed.
-pub(crate) fn own_checks(lab: &Lab, outcomes: Vec<Vec<CheckOutcome>>) -> Vec<Graded> {
+/// Grades a lab's own checks. `outcomes` has the results of each, in the lab's order. A check without results has not passed, unless its
+/// step is done.
+pub(crate) fn own_checks(open: &Open<Lab>, outcomes: Vec<Vec<CheckOutcome>>) -> Vec<Graded> {
     let mut outcomes = outcomes.into_iter();
-    lab.checks.iter().map(|check| Graded::new(check, outcomes.next().unwrap_or_default())).collect()
+    let passed_earlier = CheckOutcome { node: None, verdict: Verdict::Pass, evidence: "in an earlier step".to_owned() };
+    let grade = |check: &LabCheck| {
+        let outcomes = outcomes.next().unwrap_or_default();
+        Graded::new(check, if lesson::turn_of(check, open) == Turn::Over { vec![passed_earlier.clone()] } else { outcomes })
+    };
+    open.lab.checks.iter().map(grade).collect()
+}
+
+/// Whether this score lets the learner go on to another step of a lesson.
+pub(crate) fn finishes_step(open: &Open<Lab>, score: &Score) -> bool {
+    let mut own_checks = open.lab.checks.iter().zip(&score.checks);
+    lesson::has_steps_ahead(open)
+        && own_checks.all(|(check, graded)| lesson::turn_of(check, open) != Turn::Now || graded.has_passed())
 }
 
 #[cfg(test)]
@@ -172,6 +187,7 @@ mod tests {
             what: "the cause is gone".to_owned(),
             symptom: (points == 4).then(|| "pods stay Pending".to_owned()),
             variant: None,
+            step: None,
             points,
             on: RunOn::Hit,
             run: "true".to_owned(),
@@ -183,8 +199,12 @@ mod tests {
         lab
     }
 
+    fn opened(lab: &Lab) -> Open<Lab> {
+        Open::new(lab.clone(), ktcw_engine::records::lab::Phase::Open, 0, jiff::Timestamp::UNIX_EPOCH)
+    }
+
     fn score(lab: &Lab, outcomes: Vec<Vec<CheckOutcome>>) -> Score {
-        Score::of(own_checks(lab, outcomes))
+        Score::of(own_checks(&opened(lab), outcomes))
     }
 
     fn outcomes(verdicts: &[Verdict]) -> Vec<CheckOutcome> {
@@ -219,7 +239,7 @@ mod tests {
 
     #[test]
     fn the_labs_own_checks_are_not_enough() {
-        let with = |common| Score::of([own_checks(&lab(), vec![outcomes(&[Verdict::Pass]); 2]), vec![common]].concat());
+        let with = |common| Score::of([own_checks(&opened(&lab()), vec![outcomes(&[Verdict::Pass]); 2]), vec![common]].concat());
         let points = |score: Score| (score.got, score.of, score.done);
         assert_eq!(points(with(Graded::unless("no order is lost", vec![]))), (10, 10, true));
         assert_eq!(points(with(Graded::unless("no order is lost", vec!["5 are gone".to_owned()]))), (7, 10, false));
@@ -252,5 +272,34 @@ mod tests {
         let log = r#"{"level":"warn","msg":"retrying of unary invoker failed"}"#;
         assert_eq!(one_line(&format!("{log}\nError: context deadline exceeded")), "Error: context deadline exceeded");
         assert_eq!(one_line(log), log);
+    }
+
+    /// The score if all checks that run now have this verdict.
+    fn score_with(open: &Open<Lab>, verdict: Verdict) -> Score {
+        let outcome = |check| match lesson::turn_of(check, open) {
+            Turn::Now => vec![CheckOutcome { node: None, verdict, evidence: String::new() }],
+            Turn::Over | Turn::Later => Vec::new(),
+        };
+        Score::of(own_checks(open, open.lab.checks.iter().map(outcome).collect()))
+    }
+
+    #[test]
+    fn each_step_needs_its_own_checks_and_only_the_last_solves_a_lab() {
+        for lab in labs(None).expect("built in") {
+            let mut open = opened(&lab);
+            while lesson::has_steps_ahead(&open) {
+                assert!(lesson::tasks(&open).next().is_some());
+                for verdict in [Verdict::Fail, Verdict::Unknown] {
+                    assert!(!finishes_step(&open, &score_with(&open, verdict)), "{}", open.lab.name);
+                }
+                let passed = score_with(&open, Verdict::Pass);
+                assert!(finishes_step(&open, &passed) && !passed.done, "{}", open.lab.name);
+                open.steps_done += 1;
+            }
+            assert_eq!(lesson::tasks(&open).next().is_some(), open.lab.is_lesson());
+            let passed = score_with(&open, Verdict::Pass);
+            assert!(passed.done && passed.got == passed.of && !finishes_step(&open, &passed), "{}", open.lab.name);
+            assert!(open.lab.checks.is_empty() || !score_with(&open, Verdict::Fail).done, "{}", open.lab.name);
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Labs: exercises in which the user repairs a cluster that was broken on purpose, with hints and graded checks. Labs are TOML files in
-//! `labs/`, and users can add their own. The `tour` is a guided walk through a cluster.
+//! `labs/`, and users can add their own. A `lesson` is a lab that shows its solution step by step. `class` and `board` serve a teacher.
+//! The `tour` is a guided walk through a cluster.
 //!
 //! ```text
 //! catalogue ─► draw ─► start ─► inject ─► (the learner repairs) ─► check ─► debrief ─► reset
@@ -12,9 +13,11 @@
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
 pub mod attendant;
+pub mod board;
 pub mod catalogue;
 mod changes;
 pub mod check;
+pub mod class;
 mod cluster;
 pub mod debrief;
 pub mod draw;
@@ -24,8 +27,11 @@ mod harm;
 pub mod help;
 mod inject;
 mod inventory;
+pub mod lesson;
 mod logbook;
 pub mod lookup;
+pub mod needs;
+mod pairs;
 pub mod proof;
 mod quick_checks;
 pub mod records;

@@ -16,7 +16,9 @@ const MAX_CHANGES: usize = 500;
 /// A change that comes again within this time, such as the restart of a unit that keeps failing, replaces its last note.
 const REPETITION: Duration = Duration::from_secs(30);
 
+/// A fork of an open lab begins with a log that has only the confirmed orders.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Logbook {
     pub news: ShopNews,
     /// For how long the cluster has run since the lab began.

@@ -27,7 +27,7 @@ fn invalid(error: catalogue::BadLabs) -> OpError {
 /// The lab of that name among [`all`], or the one in that file. No lab's name has a dot or a slash.
 ///
 /// # Errors
-/// `Reason::NotFound`, with a list of the existing labs, or the errors of [`all`].
+/// `Reason::NotFound`, or the errors of [`all`].
 pub fn found(labs: Option<&Path>, name: &str) -> Result<Entry, OpError> {
     if name.contains(['.', '/']) {
         return catalogue::entry_of(Path::new(name)).map_err(invalid);
@@ -35,8 +35,7 @@ pub fn found(labs: Option<&Path>, name: &str) -> Result<Entry, OpError> {
     let all = all(labs)?;
     let known: Vec<&str> = all.iter().map(|entry| entry.lab.name.as_str()).collect();
     all.iter().find(|entry| entry.lab.name == name).cloned().ok_or_else(|| {
-        let suggestion = did_you_mean(name, known.iter().copied());
-        OpError::usage(format!("there is no lab {name:?}; existing: {}{suggestion}", known.join(", ")))
+        OpError::usage(format!("there is no lab {name:?}{}", did_you_mean(name, known.iter().copied())))
             .reason(Reason::NotFound)
             .hint("ktcw-vm lab list")
     })

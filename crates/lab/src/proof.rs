@@ -3,7 +3,7 @@
 
 use crate::catalogue::Entry;
 use crate::check::{self, Checked, Report};
-use crate::draw::{self, Choice, Wish};
+use crate::draw::{Choice, Wish};
 use crate::format::{Cheat, Lab, LabCheck, RunOn};
 use crate::grade::{Graded, Score};
 use crate::inventory::{self, Depth, Inventory};
@@ -13,7 +13,7 @@ use crate::scripts::{ScriptRunner, ensure_all_succeeded};
 use crate::start::{self, Started};
 use crate::templates::Placeholders;
 use crate::unattended::unattended;
-use crate::{quick_checks, records, shop};
+use crate::{needs, quick_checks, records, shop};
 use ktcw_adapters::ssh::quote;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::observe::health::await_healthy;
@@ -69,8 +69,8 @@ pub async fn test(env: &Env, entries: &[Entry], scope: Scope, mut report: impl F
     let tester = Tester { env, scope, quiet: unattended(env), before: Traces::read(&session).await? };
     for entry in entries {
         let name = &entry.lab.name;
-        if let Some(missing) = draw::lacking(&entry.lab, &session.plan) {
-            report(Proof { lab: name.clone(), variant: None, problem: Some(format!("not tested: it needs {missing}")) });
+        if let Some(lack) = needs::lacking(&entry.lab, &session.plan) {
+            report(Proof { lab: name.clone(), variant: None, problem: Some(format!("not tested: it needs {}", lack.what)) });
             continue;
         }
         for variant in entry.lab.variant_names() {
@@ -112,8 +112,18 @@ impl Tester<'_> {
     async fn prove(&self, entry: &Entry, variant: Option<String>) -> Result<(), OpError> {
         let wish = Wish { choice: Choice::Test(Box::new(entry.clone()), variant), seed: Some(0), delay: None };
         let started = Box::pin(start::next(&self.quiet, &wish)).await?;
-        self.ensure_unsolved_at_first(&started.open.lab).await?;
-        self.ensure_solution_works(&started).await?;
+        let lab = &started.open.lab;
+        let steps = if lab.is_lesson() { (1..=lab.steps()).map(Some).collect() } else { vec![None] };
+        for step in steps {
+            let proving = async {
+                self.ensure_unsolved_at_first(lab, step).await?;
+                self.ensure_solution_works(&started, step).await
+            };
+            proving.await.map_err(|error| match step {
+                Some(step) => error.context(format!("step {step}")),
+                None => error,
+            })?;
+        }
         self.ensure_nothing_is_left().await?;
         if self.scope == Scope::Whole { self.ensure_no_cheat_works(entry).await } else { Ok(()) }
     }
@@ -151,12 +161,13 @@ impl Tester<'_> {
         }
     }
 
-    async fn ensure_unsolved_at_first(&self, lab: &Lab) -> Result<(), OpError> {
-        let score = self.check().await?.score;
-        if score.done {
+    /// `step` is that of a lesson.
+    async fn ensure_unsolved_at_first(&self, lab: &Lab, step: Option<u8>) -> Result<(), OpError> {
+        let Report { score, finished_step, .. } = self.check().await?;
+        if score.done || finished_step.is_some() {
             return Err(OpError::failed("it is solved before anything is done"));
         }
-        let is_free = |(check, graded): &(&LabCheck, &Graded)| graded.has_passed() && !check.stays;
+        let is_free = |(check, graded): &(&LabCheck, &Graded)| check.step == step && graded.has_passed() && !check.stays;
         if let Some((check, _)) = lab.checks.iter().zip(&score.checks).find(is_free) {
             return Err(OpError::failed(format!(
                 "the check \"{}\" passes before anything is done; if it should, add stays = true",
@@ -167,9 +178,10 @@ impl Tester<'_> {
         Ok(())
     }
 
-    async fn ensure_solution_works(&self, started: &Started) -> Result<(), OpError> {
+    async fn ensure_solution_works(&self, started: &Started, step: Option<u8>) -> Result<(), OpError> {
         let placeholders = Placeholders { plan: &started.session.plan, hit: &started.open.hit };
-        let commands: Vec<String> = started.open.lab.solution.iter().flat_map(|step| placeholders.commands(step)).collect();
+        let parts = started.open.lab.solution.iter().filter(|part| part.step == step);
+        let commands: Vec<String> = parts.flat_map(|part| placeholders.script_lines(part)).collect();
         let directory = tempfile::tempdir().map_err(OpError::failed)?;
         let script = format!("cd {}\n{}", quote(&directory.path().display().to_string()), commands.join("\n"));
         as_a_learner(started, &script).await.map_err(|error| error.context("its solution has failed"))?;
@@ -178,9 +190,9 @@ impl Tester<'_> {
         }
         let began = Instant::now();
         loop {
-            let score = self.check().await?.score;
-            if score.done {
-                self.step("solved by its solution");
+            let Report { score, finished_step, .. } = self.check().await?;
+            if score.done || finished_step.is_some() {
+                self.step(&step.map_or_else(|| "solved by its solution".to_owned(), |step| format!("step {step} is done")));
                 return Ok(());
             }
             if began.elapsed() > PATIENCE {

@@ -2,6 +2,7 @@
 
 use crate::cluster::LabCluster;
 use crate::grade::{self, Graded};
+use crate::lesson;
 use crate::logbook::Logbook;
 use crate::shop::ledger::Ledger;
 use crate::shop::storefront::Storefront;
@@ -12,15 +13,18 @@ const TAKES_ORDERS: &str = "the shop takes orders";
 const KEEPS_ORDERS: &str = "no order is lost";
 
 pub(crate) async fn run(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
-    let lab = &cluster.open()?.lab;
+    let open = cluster.open()?;
     let guests = cluster.session().guests()?;
     let runner = cluster.runner(&*guests)?;
-    let (outcomes, of_shop) = tokio::join!(runner.run_checks(lab), check_shop(cluster));
-    Ok([grade::own_checks(lab, outcomes), of_shop?].concat())
+    let (outcomes, of_shop) = tokio::join!(runner.run_checks(open), check_shop(cluster));
+    Ok([grade::own_checks(open, outcomes), of_shop?].concat())
 }
 
 async fn check_shop(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
     let Some(storefront) = cluster.storefront() else { return Ok(Vec::new()) };
+    if lesson::has_steps_ahead(cluster.open()?) {
+        return Ok(vec![Graded::not_tried(TAKES_ORDERS), Graded::not_tried(KEEPS_ORDERS)]);
+    }
     // The ledger is read first, so the shop's list must have all its orders.
     let orders = Logbook::load(cluster.dir())?.orders;
     Ok(match storefront.sample().await.alert() {

@@ -1,7 +1,7 @@
 //! The record of the open lab with its whole definition, and what a check or a hint adds to it.
 
 use crate::format::Lab;
-use crate::grade::Score;
+use crate::grade::{self, Score};
 use jiff::Timestamp;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::lab::{LabRecords, Open};
@@ -20,6 +20,9 @@ pub(crate) fn record_score(open: &mut Open<Lab>, score: &Score, now: Timestamp) 
     open.looks = open.looks.saturating_add(1);
     open.best = open.best.max(score.got);
     open.of = Some(score.of);
+    if grade::finishes_step(open, score) {
+        open.steps_done += 1;
+    }
     if score.done {
         open.is_revealed = true;
         open.solved = open.solved.or(Some(now));

@@ -3,6 +3,7 @@
 
 use crate::format::{Lab, LabCheck, RunOn};
 use crate::grade::{CheckOutcome, judge, one_line};
+use crate::lesson::{self, Turn};
 use crate::templates::Placeholders;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
@@ -140,9 +141,12 @@ impl<'a> ScriptRunner<'a> {
         Ok(ScriptOutput { ok: status.success(), stdout, stderr })
     }
 
-    /// Runs all checks at once, because on a broken cluster most of them only wait for their timeouts.
-    pub(crate) async fn run_checks(&self, lab: &Lab) -> Vec<Vec<CheckOutcome>> {
-        let checks = lab.checks.iter().map(async |check| {
+    /// Runs the checks that are due, all at once, because on a broken cluster most of them only wait for their timeouts.
+    pub(crate) async fn run_checks(&self, open: &Open<Lab>) -> Vec<Vec<CheckOutcome>> {
+        let checks = open.lab.checks.iter().map(async |check| {
+            if lesson::turn_of(check, open) != Turn::Now {
+                return Vec::new();
+            }
             let answers = self.run(check.on, &check.run, check.seconds).await;
             answers.into_iter().map(|(node, answer)| outcome(check, node, answer)).collect()
         });
@@ -248,7 +252,8 @@ mod tests {
         let mut lab = catalogue::labs(None).expect("built in").swap_remove(0);
         lab.checks.truncate(1);
         lab.checks[0] = LabCheck { on: RunOn::Hit, run: "true".to_owned(), prints: None, ..lab.checks[0].clone() };
-        let seen = script_runner(Placeholders { plan: &plan, hit: &hit }, &guest).run_checks(&lab).await;
+        let open = Open::new(lab, ktcw_engine::records::lab::Phase::Open, 0, Timestamp::UNIX_EPOCH);
+        let seen = script_runner(Placeholders { plan: &plan, hit: &hit }, &guest).run_checks(&open).await;
         let verdicts: Vec<Verdict> = seen[0].iter().map(|outcome| outcome.verdict).collect();
         assert_eq!(verdicts, [Verdict::Unknown, Verdict::Pass], "{seen:?}");
         assert_eq!(seen[0][1].evidence, "kept");

@@ -16,7 +16,7 @@ use ktcw_engine::cluster::locked::or_interrupted;
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::observe::health::await_healthy;
-use ktcw_engine::records::lab::{Baseline, Open, Phase, Refused, StartFrom, TRIAL_SNAPSHOT};
+use ktcw_engine::records::lab::{Baseline, LabRecords, Open, Phase, Progress, Refused, StartFrom, TRIAL_SNAPSHOT};
 use ktcw_engine::snapshot::restore::{Verification, confirm_discard, restore_record};
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_engine::{Env, OpError};
@@ -47,13 +47,13 @@ pub async fn start(env: &Env, wish: &Wish) -> Result<Started, OpError> {
         preconditions::check(Command::StartLab, &session.dir)?;
         let records = records::load(&session.dir)?;
         match records.may_start(name).map_err(refused(&session.dir))? {
-            StartFrom::Fresh => draw::draw(wish, &records, &session.plan, Timestamp::now()).map(drop),
+            StartFrom::Fresh => draw_for(session, wish, &records).map(drop),
             StartFrom::Saving | StartFrom::Breaking => Ok(()),
         }
     })?;
     match cluster.records.may_start(name).map_err(refused(cluster.dir()))? {
         StartFrom::Fresh => {
-            let open = draw::draw(wish, &cluster.records, &cluster.session().plan, Timestamp::now())?;
+            let open = draw_for(cluster.session(), wish, &cluster.records)?;
             open_and_save(&mut cluster, open).await?;
         }
         StartFrom::Saving => {
@@ -81,7 +81,7 @@ pub async fn next(env: &Env, wish: &Wish) -> Result<Started, OpError> {
         return start(env, wish).await;
     }
     let mut cluster = reset::lock(env, "lab next")?;
-    let open = draw::draw(wish, &cluster.records, &cluster.session().plan, Timestamp::now())?;
+    let open = draw_for(cluster.session(), wish, &cluster.records)?;
     let action = format!("end {}", cluster.open()?.title());
     let ended = switch(&mut cluster, open, Predecessor::OtherAttempt, &action).await?;
     strike(cluster, ended).await
@@ -103,6 +103,11 @@ pub async fn retry(env: &Env) -> Result<Started, OpError> {
     let action = format!("start {} again", earlier.title());
     switch(&mut cluster, open, Predecessor::SameAttempt, &action).await?;
     strike(cluster, None).await
+}
+
+fn draw_for(session: &Session, wish: &Wish, records: &LabRecords<Lab>) -> Result<Open<Lab>, OpError> {
+    let progress = Progress::of(&session.env.state_dir, &session.env.cluster)?;
+    draw::draw(wish, records, &progress, &session.plan, Timestamp::now())
 }
 
 /// What the open lab is to the attempt that replaces it.

@@ -46,6 +46,7 @@ impl<'a> Placeholders<'a> {
             ("IP", node.map(|node| node.ip.to_string()).unwrap_or_default()),
             ("VIP", self.plan.network.vip.to_string()),
             ("API_SERVICE", self.plan.network.kubernetes_service.to_string()),
+            ("POD_IMAGE", self.plan.resolved.image.versions.pause_image()),
             ("NOW", now.as_second().to_string()),
         ];
         for (names_variable, addresses_variable, on) in [
@@ -76,6 +77,12 @@ impl<'a> Placeholders<'a> {
         commands.into_iter().map(mark_unknown).collect()
     }
 
+    /// The commands of a solution step for a script, in which those that are meant to fail succeed only if they do.
+    pub fn script_lines(&self, step: &Solved) -> Vec<String> {
+        let must_fail = |command| format!("if {command}; then echo 'this command should have failed' >&2; exit 1; fi");
+        self.commands(step).into_iter().map(|command| if step.fails { must_fail(command) } else { command }).collect()
+    }
+
     /// The commands of a solution step, repeated for each of its VMs.
     pub fn commands(&self, step: &Solved) -> Vec<String> {
         let nodes: Vec<Option<&NodePlan>> = match step.each {
@@ -92,6 +99,7 @@ impl<'a> Placeholders<'a> {
         let mut text = line
             .replace("{cluster}", self.plan.cluster.as_str())
             .replace("{vip}", &self.plan.network.vip.to_string())
+            .replace("{pod_image}", &self.plan.resolved.image.versions.pause_image())
             .replace("{initial_cluster}", &members.join(","));
         for (name_placeholder, ip_placeholder, node) in [
             ("{node}", "{ip}", node),
@@ -138,7 +146,7 @@ mod tests {
     use ktcw_model::plan::{Accel, samples};
 
     fn step(run: &str, each: Option<RunOn>) -> Solved {
-        Solved { why: "why".to_owned(), run: vec![run.to_owned()], each, variant: None }
+        Solved { why: "why".to_owned(), run: vec![run.to_owned()], fails: false, step: None, each, variant: None }
     }
 
     #[test]
@@ -171,6 +179,17 @@ mod tests {
         let placeholders = Placeholders { plan: &plan, hit: &hit };
         assert_eq!(placeholders.commands(&step("ktcw-vm verify", None)), ["ktcw-vm -c lab verify"]);
         insta::assert_snapshot!(Placeholders { plan: &plan, hit: &[] }.fill_in("{hit} at {hit_ip} of {cluster}"));
+    }
+
+    #[test]
+    fn a_command_that_is_meant_to_fail_must_fail() {
+        let plan = samples::plan("ktcw", 1, 0, Accel::Tcg);
+        let succeeds = |command, fails| {
+            let lines = Placeholders { plan: &plan, hit: &[] }.script_lines(&Solved { fails, ..step(command, None) });
+            std::process::Command::new("bash").args(["-ec", &lines.concat()]).output().expect("bash").status.success()
+        };
+        assert!(succeeds("true", false) && succeeds("false", true));
+        assert!(!succeeds("false", false) && !succeeds("true", true));
     }
 
     /// Also if controller-0 was removed.

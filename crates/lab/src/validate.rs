@@ -4,6 +4,7 @@ use crate::format::{Lab, LabFault, Needs, RunOn, ShopUse, Solved, Trial};
 use ktcw_fault::active::is_etcd_procedure;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
+use ktcw_model::addons;
 use ktcw_model::plan::certs::certs_stored_on;
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_model::suggest::nearest;
@@ -34,6 +35,8 @@ pub(crate) fn problems(lab: &Lab) -> Vec<String> {
         problems.extend(trial_problems(lab, trial).into_iter().map(|problem| format!("trial {number}: {problem}")));
     }
     problems.extend(variant_problems(lab));
+    problems.extend(step_problems(lab));
+    problems.extend(lab.needs.addons.iter().filter_map(|name| addon_problem(name)));
     if let Some(cheat) = lab.solved_by.iter().find(|cheat| cheat.needs_shop()) {
         problems.push(format!("solved_by: a lab is never solved by {cheat}; accepted: wait, up and restart"));
     }
@@ -121,6 +124,29 @@ fn variant_problems(lab: &Lab) -> Vec<String> {
     problems
 }
 
+/// Checks that each part of a lesson has a step, and that each step has a task and a check.
+fn step_problems(lab: &Lab) -> Vec<String> {
+    let of_checks: Vec<Option<u8>> = lab.checks.iter().map(|check| check.step).collect();
+    let of_solution: Vec<Option<u8>> = lab.solution.iter().map(|part| part.step).collect();
+    let Some(last) = of_checks.iter().chain(&of_solution).flatten().max() else { return Vec::new() };
+    let mut problems = Vec::new();
+    for (list, steps) in [("check", &of_checks), ("solution", &of_solution)] {
+        let without_step = (1..).zip(steps).filter(|(_, step)| step.is_none_or(|step| step == 0));
+        problems.extend(without_step.map(|(number, _)| format!("{list} {number}: step: a lesson needs a number from 1 here")));
+        problems
+            .extend((1..=*last).filter(|step| !steps.contains(&Some(*step))).map(|step| format!("step {step}: has no {list}")));
+    }
+    if !lab.variants.is_empty() {
+        problems.push("variants: a lesson has none".to_owned());
+    }
+    problems
+}
+
+fn addon_problem(name: &str) -> Option<String> {
+    let known: Vec<&str> = addons::optional().map(|addon| addon.name).collect();
+    (!known.contains(&name)).then(|| format!("needs.addons: {name:?}; accepted: {}", known.join(", ")))
+}
+
 /// Checks that a trial is a fault which `fault inject` could prove, and that something can show whether it was survived.
 fn trial_problems(lab: &Lab, trial: &Trial) -> Vec<String> {
     let mut problems = trial.fault.problems(&trial.target);
@@ -144,8 +170,8 @@ fn trial_problems(lab: &Lab, trial: &Trial) -> Vec<String> {
 
 /// The variables that every script has, and those that bash and the tools need.
 const RESERVED_PREFIXES: [&str; 8] = ["HIT", "OTHERS", "MEMBERS", "CONTROL_PLANES", "WORKERS", "KTCW_", "ETCDCTL_", "BASH"];
-const RESERVED_NAMES: [&str; 11] =
-    ["CLUSTER", "NODE", "IP", "VIP", "API_SERVICE", "NOW", "PATH", "HOME", "IFS", "UID", "KUBECONFIG"];
+const RESERVED_NAMES: [&str; 12] =
+    ["CLUSTER", "NODE", "IP", "VIP", "API_SERVICE", "POD_IMAGE", "NOW", "PATH", "HOME", "IFS", "UID", "KUBECONFIG"];
 
 fn variable_problem(name: &str) -> Option<String> {
     let is_valid = name.starts_with(|c: char| c.is_ascii_uppercase())
@@ -185,9 +211,9 @@ fn hit_problems(lab: &Lab) -> Vec<String> {
 /// or all workers just get the smallest cluster of all.
 pub(super) fn min_cluster_size(hit: &FaultTarget) -> Needs {
     match hit {
-        FaultTarget::Follower | FaultTarget::LeaderAndFollower => Needs { members: 2, workers: 0 },
-        FaultTarget::TwoFollowers | FaultTarget::Minority => Needs { members: 3, workers: 0 },
-        FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => Needs { members: 1, workers: 1 },
+        FaultTarget::Follower | FaultTarget::LeaderAndFollower => Needs::nodes(2, 0),
+        FaultTarget::TwoFollowers | FaultTarget::Minority => Needs::nodes(3, 0),
+        FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => Needs::nodes(1, 1),
         FaultTarget::Leader
         | FaultTarget::Majority
         | FaultTarget::AllMembers
@@ -208,13 +234,13 @@ pub(super) fn min_cluster_size(hit: &FaultTarget) -> Needs {
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
-        | FaultTarget::TwoHosts => Needs { members: 1, workers: 0 },
+        | FaultTarget::TwoHosts => Needs::nodes(1, 0),
     }
 }
 
 /// Returns a problem if `on` selects no VM on the smallest allowed cluster.
 fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
-    let Needs { members, workers } = lab.needs;
+    let Needs { members, workers, .. } = lab.needs;
     match on {
         RunOn::Workers if workers == 0 => Some("on: needs.workers is 0; accepted with on = \"workers\": 1 to 50".to_owned()),
         RunOn::Others if controllers_hit(&lab.hit, members) >= members => {
@@ -300,8 +326,8 @@ fn certificate_problem(lab: &Lab, name: &str) -> Option<String> {
 }
 
 /// The placeholders that solutions may use.
-const PLACEHOLDERS: [&str; 11] =
-    ["cluster", "vip", "initial_cluster", "hit", "hit_ip", "first", "first_ip", "other", "other_ip", "node", "ip"];
+const PLACEHOLDERS: [&str; 12] =
+    ["cluster", "vip", "pod_image", "initial_cluster", "hit", "hit_ip", "first", "first_ip", "other", "other_ip", "node", "ip"];
 
 /// Finds misspelled placeholders. Only similar words count, because the shell and awk use braces too.
 fn placeholder_problems(step: &Solved) -> Vec<String> {

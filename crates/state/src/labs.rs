@@ -1,4 +1,4 @@
-//! Progress of labs and of the tour, stored in the cluster's directory. The caller defines the content of the records.
+//! Progress of labs and of the tour, stored in the cluster's directory or beside it. The caller defines the content of the records.
 
 use super::checked_json::{FORMAT, parse_json, read_json, write_json};
 use super::cluster::ClusterDir;
@@ -13,6 +13,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 const LOG: &str = "lab-log.json";
+/// The file in the state directory that has the results of deleted clusters.
+const RESULTS: &str = "lab-results.json";
 
 /// The right to write the log of the open lab. It is separate from the cluster's lock, because a background process keeps it for as
 /// long as the lab is open.
@@ -38,6 +40,33 @@ struct ProgressFile<T> {
 /// [`StoreError::Damaged`] if the text does not hold a `T` or has a wrong checksum, [`StoreError::Newer`] if its format is too new.
 pub fn parse_progress<T: DeserializeOwned>(text: &str) -> Result<T, StoreError> {
     Ok(parse_json::<ProgressFile<T>>(Path::new("labs.json"), text)?.kept)
+}
+
+/// The results of labs that have outlived their clusters.
+///
+/// # Errors
+/// The [read errors](ClusterDir#read-errors) of `lab-results.json`. A missing file gives the default.
+pub fn load_lab_results<T: DeserializeOwned + Default>(parent: &Path) -> Result<T, StoreError> {
+    Ok(read_json::<ProgressFile<T>>(&parent.join(RESULTS))?.map(|file| file.kept).unwrap_or_default())
+}
+
+/// Changes those results. Processes take turns, so that none loses the change of another.
+///
+/// # Errors
+/// The [read](ClusterDir#read-errors) and [write errors](ClusterDir#write-errors) of `lab-results.json`.
+pub fn edit_lab_results<T: Serialize + DeserializeOwned + Default>(
+    parent: &Path,
+    change: impl FnOnce(&mut T),
+) -> Result<(), StoreError> {
+    let directory = File::open(parent).map_err(|error| io_error("open", parent, error))?;
+    directory.lock().map_err(|error| io_error("lock", parent, error))?;
+    let edited = load_lab_results(parent).and_then(|mut kept| {
+        change(&mut kept);
+        write_json(&parent.join(RESULTS), &ProgressFile { format: FORMAT, kept })
+    });
+    // Unlocks explicitly, for the same reason as `Lock`.
+    let _ = directory.unlock();
+    edited
 }
 
 impl ClusterDir {

@@ -24,7 +24,7 @@ mod staging;
 
 pub use cluster::{ClusterDir, Listed, default_parent, list, parse_plan, parse_spec};
 pub use failpoint::{Class, at as failpoint};
-pub use labs::{LabPost, parse_progress};
+pub use labs::{LabPost, edit_lab_results, load_lab_results, parse_progress};
 pub use lock::{Holder, Lock, WATCH};
 pub use portable::PortableFiles;
 pub use snapshots::parse_snapshot;

@@ -27,6 +27,12 @@ struct RecordFile<T> {
 }
 
 #[derive(Serialize, Deserialize)]
+struct LabFile<T> {
+    format: u32,
+    lab: T,
+}
+
+#[derive(Serialize, Deserialize)]
 struct CurrentFile {
     format: u32,
     current: Option<String>,
@@ -89,10 +95,36 @@ impl ClusterDir {
     /// [`StoreError::NotOurs`] for a name that [`ClusterDir::save_snapshot`] refuses. Also the [write errors](ClusterDir#write-errors).
     pub fn remove_snapshot(&self, lock: &Lock, name: &str) -> Result<(), StoreError> {
         let path = self.record_path(lock, name)?;
+        files::remove_if_exists(&self.snapshot_lab_path(name))?;
         if files::remove_if_exists(&path)? {
             files::sync_dir(&self.snapshots())?;
         }
         Ok(())
+    }
+
+    /// The lab that was open when a snapshot was saved, if there was one.
+    ///
+    /// # Errors
+    /// The [read errors](ClusterDir#read-errors) of its file.
+    pub fn load_snapshot_lab<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StoreError> {
+        Ok(read_json::<LabFile<T>>(&self.snapshot_lab_path(name))?.map(|file| file.lab))
+    }
+
+    /// Records the lab that is open in a snapshot, or that none is.
+    ///
+    /// # Errors
+    /// Those of [`ClusterDir::save_snapshot`].
+    pub fn save_snapshot_lab<T: Serialize>(&self, lock: &Lock, name: &str, lab: Option<&T>) -> Result<(), StoreError> {
+        self.record_path(lock, name)?;
+        let path = self.snapshot_lab_path(name);
+        let Some(lab) = lab else { return Ok(files::remove_if_exists(&path).map(drop)?) };
+        files::ensure_dir(&self.snapshots())?;
+        write_json(&path, &LabFile { format: FORMAT, lab })
+    }
+
+    /// The lab is no part of the snapshot's record, because commands print that.
+    fn snapshot_lab_path(&self, name: &str) -> PathBuf {
+        self.snapshots().join(format!(".lab-of-{name}.json"))
     }
 
     /// The snapshot that was last saved or restored.

@@ -363,12 +363,16 @@ pub(crate) enum LabCommand {
     Reset(LabReset),
     /// Restore the cluster, and inject the same fault again
     Retry,
-    /// End the lab, and start another one [default: a random incident]
+    /// End the lab, and start the next: the lessons, then incidents from easy to hard
     Next(LabChoice),
     /// Show the open lab, and how the shop is doing
     Status(LabStatus),
     /// Give up, and show the solution
     Solution(LabSolution),
+    /// Show who has solved what, with time, hints and outage
+    Board(LabClass),
+    /// Delete the results of all labs
+    Forget(LabClass),
     /// Prove that labs are solved by their solutions, and by no cheat
     Test(LabTest),
     /// Play the shop's customers in the background
@@ -388,7 +392,7 @@ pub(crate) struct LabChoice {
     /// Lab name, or a lab's file
     #[arg(conflicts_with_all = ["random", "level", "topic"])]
     pub name: Option<String>,
-    /// Draw an unsolved lab, and hide its name until it is solved
+    /// Draw any unsolved incident, and hide its name until it is solved
     #[arg(long)]
     pub random: bool,
     /// Draw only labs of this level
@@ -403,6 +407,25 @@ pub(crate) struct LabChoice {
     /// Let the fault come at an unknown moment, such as 5m-20m
     #[arg(long = "in", value_name = "FROM-TO", value_parser = delay)]
     pub delay: Option<RangeInclusive<Duration>>,
+    #[command(flatten)]
+    pub class: LabClass,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct LabClass {
+    /// Do this for each fork whose name starts with PREFIX
+    #[arg(long)]
+    pub prefix: Option<String>,
+}
+
+impl LabCommand {
+    /// The prefix of the forks on which the command starts a lab, if it does that for a class.
+    pub(crate) fn starts_on_forks(&self) -> Option<&str> {
+        match self {
+            LabCommand::Start(choice) | LabCommand::Next(choice) => choice.class.prefix.as_deref(),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Args)]

@@ -7,6 +7,7 @@ use ktcw_engine::OpError;
 
 pub(crate) async fn run(global: &Global, AddonCommand::Reset { name }: &AddonCommand) -> Result<u8, OpError> {
     let env = global.env()?;
+    ktcw_lab::help::count_as_hint(&env);
     let undone = addon::reset(&env, name).await?;
     render::print_line(&match global.format {
         Format::Json => serde_json::json!({ "addon": name, "undone": undone }).to_string(),

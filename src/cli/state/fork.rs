@@ -58,18 +58,23 @@ pub(crate) async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError
 
 /// The output for one new fork. As text, it includes the health checks only if they do not pass.
 fn describe(format: Format, args: &ForkArgs, name: &ClusterName, forked: &Forked, elapsed: Duration) -> String {
-    let Forked { from_memory, report } = forked;
+    let Forked { from_memory, report, has_lab } = forked;
     let snapshot = &args.name;
     if format == Format::Json {
         let line = json!({
             "cluster": name, "snapshot": snapshot, "from_memory": from_memory, "elapsed_ms": millis(elapsed), "verify": report,
+            "has_lab": has_lab,
         });
         return line.to_string();
     }
     if let Some(report) = report.as_ref().filter(|report| report.verdict() != Verdict::Pass) {
         return format!("{}cluster {name} was created, but is not healthy", ktcw_health::render::table(report));
     }
-    let next = if args.paused { "resume" } else { "status" };
+    let next = match (args.paused, has_lab) {
+        (true, _) => "resume",
+        (false, true) => "lab status",
+        (false, false) => "status",
+    };
     format!("cluster {name} forked from snapshot {snapshot} in {:.1} s; next: ktcw-vm {next} -c {name}", elapsed.as_secs_f64())
 }
 

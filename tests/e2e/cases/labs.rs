@@ -3,6 +3,8 @@
 use crate::support::kernel_crashes::healthy;
 use crate::support::rig::{Finished, Rig, command, curl, eventually, host_time, step};
 use ktcw_engine::Reason;
+use ktcw_lab::catalogue;
+use ktcw_lab::draw::{Choice, Order, Pool, Wish, draw};
 use ktcw_model::step::{ClusterStep, NamedStep};
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -120,14 +122,26 @@ fn mentions_on_the_host(rig: &Rig, name: &str) -> Vec<String> {
 
 /// The progress is not a part of the snapshot from which each test starts.
 fn forget_progress(rig: &Rig) {
-    command("rm", &["-f", &rig.dir().join("labs.json").display().to_string()]).exits(0);
+    rig.run(&["lab", "forget", "--yes"]).exits(0);
+}
+
+/// A seed with which `lab start --random` draws this lab for a learner who has solved nothing.
+fn seed_that_draws(rig: &Rig, lab: &str) -> String {
+    let plan = serde_json::from_value(rig.plan()).expect("a plan");
+    let pool = Pool { among: catalogue::entries(None).expect("built in"), level: None, topic: None, order: Order::Random };
+    let drawn = |seed: &u64| {
+        let wish = Wish { choice: Choice::Drawn(pool.clone()), seed: Some(*seed), delay: None };
+        draw(&wish, &Default::default(), &Default::default(), &plan, jiff::Timestamp::now()).expect("a lab").lab.name
+    };
+    (0..10_000).find(|seed| drawn(seed) == lab).expect("a seed").to_string()
 }
 
 pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &Rig) {
     forget_progress(rig);
     let mentions = mentions_on_the_host(rig, "kube-proxy-rules");
     step("the fault comes later, so that a probe sees all of it");
-    let started = rig.run(&["lab", "start", "--random", "--topic", "network", "--in", "8s-12s"]).exits(0).mentions("incident 1");
+    let seed = seed_that_draws(rig, "kube-proxy-rules");
+    let started = rig.run(&["lab", "start", "--random", "--seed", &seed, "--in", "8s-12s"]).exits(0).mentions("you are on call");
     let url = started.out.split('\'').nth(1).expect("the shop's address");
     rig.run(&["lab", "check"]).exits(3).mentions("no alert so far");
     let is_over = AtomicBool::new(false);
@@ -231,6 +245,46 @@ pub(crate) fn a_failed_or_killed_trial_costs_the_learner_nothing(rig: &Rig) {
     assert_eq!(rig.on("controller-0", "cat /run/my-work").trim(), "mine");
     assert_eq!(rig.snapshots().len(), 2, "those of the lab and of up");
     rig.run(&["lab", "reset"]).exits(0);
+}
+
+/// The original is paused meanwhile, because the forks share its time dilation.
+pub(crate) fn four_forks_get_the_same_incident_and_the_board_shows_who_has_solved_it() {
+    const LAB: &str = "scheduler-kubeconfig";
+    let teacher = Rig::native("teacher");
+    let students = ["student-1", "student-2", "student-3", "student-4"].map(Rig::native);
+    teacher.up_with_golden(&["--etcd", "1", "--workers", "0"]).exits(0);
+    let seed = seed_that_draws(&teacher, LAB);
+
+    step("a fork of an open lab has that lab, without the hint");
+    teacher.run(&["lab", "start", LAB]).exits(0);
+    teacher.run(&["lab", "hint"]).exits(0);
+    teacher.run(&["snapshot", "save", "broken", "--force"]).exits(0);
+    teacher.run(&["pause"]).exits(0);
+    teacher.run(&["fork", "broken", "--as", students[0].cluster]).exits(0).mentions("lab status");
+    let grade = students[0].run_json(&["lab", "check"]).exits(3).json();
+    assert!(grade["lab"] == LAB && grade["hints"] == 0, "{grade}");
+    students[0].run(&["down", "--yes"]).exits(0);
+
+    step("all get the same incident");
+    teacher.run(&["fork", "golden", "--count", "4", "--prefix", "student-", "--no-verify"]).exits(0);
+    step(&teacher.run(&["lab", "start", "--random", "--prefix", "student-", "--seed", &seed]).exits(0).out);
+    for student in &students {
+        student.run(&["lab", "check"]).exits(3).mentions("incident 1");
+    }
+    let planned = "cloud-init single --name write_files --frequency always && systemctl restart kube-scheduler";
+    students[2].on("controller-0", planned);
+    assert_eq!(await_solved(&students[2])["lab"], LAB);
+    let board = teacher.run_json(&["lab", "board", "--prefix", "student-"]).exits(0).json();
+    let has_solved = [0, 1, 2, 3].map(|student| board[student]["attempts"][0]["result"]["solved"] == true);
+    assert!(has_solved == [false, false, true, false] && !board.to_string().contains(LAB), "{board}");
+    step(&teacher.run(&["lab", "board", "--prefix", "student-"]).exits(0).out);
+    teacher.run(&["lab", "forget", "--prefix", "student-", "--yes"]).exits(0);
+    assert_eq!(students[2].run_json(&["lab", "status"]).exits(0).json()["done"], serde_json::json!({}));
+    teacher.run(&["down", "--prefix", "student-", "--yes"]).exits(0);
+
+    step("the teacher's progress outlives the cluster");
+    teacher.run(&["down", "--yes"]).exits(0);
+    assert_eq!(teacher.run_json(&["lab", "board"]).exits(0).json()[0]["attempts"][0]["lab"], LAB);
 }
 
 pub(crate) fn a_killed_lab_start_or_reset_can_be_repeated(rig: &Rig) {

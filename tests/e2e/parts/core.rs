@@ -157,6 +157,9 @@ fn incidents() -> Vec<Test> {
         ]),
         on(PAIR, 15.0, labs::a_failed_or_killed_trial_costs_the_learner_nothing),
         on(PAIR, 10.0, labs::lab_test_finds_each_kind_of_bad_lab),
+        alone(15.0, labs::four_forks_get_the_same_incident_and_the_board_shows_who_has_solved_it)
+            .with_own_cluster()
+            .proves(&["lab board", "lab forget"]),
     ]
 }
 
@@ -179,8 +182,11 @@ fn lab(lab: Lab) -> Test {
 
 /// The whole `lab test`. Its cheats wait and boot for so long that it does not fit into the core.
 pub(super) fn lab_with_cheats(lab: Lab) -> Test {
+    const SLOWDOWN_BY_CHEATS: f64 = 2.3;
     let (shape, minutes) = shape_and_minutes(&lab);
-    named(format!("cheats::{}", lab.name), shape, minutes * 2.3, move |rig| labs::is_solved_by_no_cheat(rig, &lab.name))
+    named(format!("cheats::{}", lab.name), shape, minutes * SLOWDOWN_BY_CHEATS, move |rig| {
+        labs::is_solved_by_no_cheat(rig, &lab.name)
+    })
 }
 
 fn drill(drill: Drill) -> Test {

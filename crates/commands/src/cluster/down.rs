@@ -9,7 +9,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::provision::teardown::remove;
 use ktcw_engine::records::adoptions::ensure_not_adopted;
-use ktcw_engine::records::{etcd_snapshot, golden_record};
+use ktcw_engine::records::{etcd_snapshot, golden_record, lab};
 use ktcw_engine::snapshot::lookup::how_far_back;
 use ktcw_engine::snapshot::{self, golden};
 use ktcw_model::host::{ObservedHost, Owner};
@@ -108,7 +108,7 @@ pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName,
 
 /// Deletes a locked cluster without asking. After a fork, ends the sharing of memory if nothing needs it any more.
 async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<apply::Removed, OpError> {
-    let is_fork = dir.load_plan().ok().flatten().is_some_and(|plan| plan.resolved.fork_of.is_some());
+    let is_fork = lab::is_fork(&dir);
     let host = env.connect_to_reachable(&dir)?;
     ensure_not_adopted(&dir, &*host)?;
     let removed = remove(env, dir, lock, host.clone(), tools::users_kubeconfig().ok().as_deref()).await?;

@@ -4,6 +4,7 @@ use crate::apply;
 use crate::cluster::fork_namespace;
 use crate::env::Env;
 use crate::error::OpError;
+use crate::records::lab::Progress;
 use ktcw_adapters::libvirt::Host;
 use ktcw_model::plan::Ca;
 use ktcw_model::sanitize::chain;
@@ -75,6 +76,9 @@ pub async fn remove(
             .hint(format!("{first}to continue: ktcw-vm down -c {name}"))
     })?;
     fork_namespace::remove(env, plan.as_ref(), &owner)?;
+    ignore_disk_full(env, Progress::outlive(&env.state_dir, &dir)).map_err(|error| {
+        error.left(format!("Cluster {name} is deleted, except for its directory with the results of your labs."))
+    })?;
     if let Some(journal) = journal {
         ignore_disk_full(env, journal.done(ClusterStep::RemoveCluster, None).map_err(StoreError::from))?;
     }

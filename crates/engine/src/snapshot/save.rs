@@ -10,6 +10,7 @@ use crate::power::Vms;
 use crate::power::clocks::fractional_millis;
 use crate::preflight::snapshot_space::check_disk_space;
 use crate::records::etcd_snapshot;
+use crate::records::lab::SavedLab;
 use crate::records::snapshot::{Compatibility, Keeper, Name, SnapshotRecord};
 use crate::snapshot::lookup::{context, failed_save_leftovers, seconds, shown_time};
 use crate::snapshot::parts::{Parts, parts};
@@ -100,6 +101,7 @@ pub async fn save_opened(opened: &LockedCluster, request: &SaveRequest) -> Resul
         env.status(&problem);
     }
 
+    SavedLab::record(dir, &opened.lock, name)?;
     let begun = SnapshotRecord::begun(name.clone(), fits, answering, Timestamp::now());
     let record = SnapshotRecord { note: request.note.clone(), keeper: Some(request.keeper), parent, accepted, ..begun };
     let record = vms::save(&context, record).await.map_err(|error| {

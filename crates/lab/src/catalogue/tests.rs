@@ -26,18 +26,30 @@ fn every_lab_file_is_built_in_and_has_enough_hints_steps_and_checks() {
     known.sort();
     assert_eq!(files, known);
     for (lab, (file, _)) in built_in().iter().zip(BUILT_IN) {
-        assert_eq!(format!("{}.toml", lab.name), file);
+        assert_eq!(format!("{}.toml", lab.name), *file);
         assert!(lab.hints.len() >= 3, "{}: hints lead there step by step", lab.name);
         assert!(lab.solution.len() >= 2, "{}: the solution begins with looking", lab.name);
         assert!(lab.checks.len() >= 3 || !lab.trials.is_empty(), "{}: there is credit for a part", lab.name);
-        assert!(lab.topic.is_some() && lab.debrief.is_some() && lab.shop.is_some(), "{}: it works as an incident", lab.name);
+        assert!(lab.topic.is_some() != lab.is_lesson(), "{}: the list has a place for it", lab.name);
+        assert!(lab.debrief.is_some() && lab.shop.is_some(), "{}: it has customers, and a debrief", lab.name);
     }
 }
 
 /// Faults of drills are left out because their tables, keys and files are named after ktcw-vm.
 #[test]
 fn nothing_that_a_learner_can_see_names_the_lab_or_its_cause() {
-    const CAUSES: [&str; 12] = [
+    const CAUSES: &[&str] = &[
+        "webhook",
+        "finalizer",
+        "quota",
+        "probe",
+        "budget",
+        "memory",
+        "secret",
+        "runtime",
+        "selector",
+        "DNS",
+        "emptyDir",
         "quorum",
         "kubeconfig",
         "kube-proxy",
@@ -51,9 +63,10 @@ fn nothing_that_a_learner_can_see_names_the_lab_or_its_cause() {
         "peer",
         "database",
     ];
-    for lab in built_in() {
+    for lab in built_in().into_iter().filter(|lab| !lab.is_lesson()) {
         let symptoms = lab.checks.iter().filter_map(|check| check.symptom.as_ref());
         for text in symptoms.chain([&lab.story]).chain(lab.trials.iter().map(|trial| &trial.what)) {
+            let text = text.replace("namespace", "");
             assert_eq!(CAUSES.iter().find(|cause| text.contains(*cause)), None, "{}: {text}", lab.name);
         }
         for fault in &lab.faults {
@@ -253,7 +266,16 @@ fn unknown_certificates_and_placeholders_are_refused() {
     let message = wrong(|lab| expired(lab, "nonsense"));
     assert_eq!(wrong(|lab| expired(lab, "etcd-peer")), "");
     let typed = |line: &str| {
-        wrong(|lab| lab.solution = vec![Solved { why: "why".to_owned(), run: vec![line.to_owned()], each: None, variant: None }])
+        wrong(|lab| {
+            lab.solution = vec![Solved {
+                why: "why".to_owned(),
+                run: vec![line.to_owned()],
+                fails: false,
+                step: None,
+                each: None,
+                variant: None,
+            }]
+        })
     };
     assert_eq!(typed("ktcw-vm ssh {hit} -- \"awk '{print}' a{b,c} ${HOME}\""), "");
     insta::assert_snapshot!([message, typed("ping {hitip}"), typed("ping {ip}")].join("\n"));
@@ -314,11 +336,11 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
     let of_others = [ControllerManagerHolder, SchedulerHolder, VipHolder, Worker, BusiestWorker, Everything];
     let mut messages = Vec::new();
     for hit in of_members.into_iter().chain(of_others) {
-        let Needs { members, workers } = min_cluster_size(&hit);
+        let Needs { members, workers, .. } = min_cluster_size(&hit);
         // A script instead of a drill fault, because some faults only work with certain targets.
         let of = |members, workers| Lab {
             hit: hit.clone(),
-            needs: Needs { members, workers },
+            needs: Needs::nodes(members, workers),
             faults: vec![LabFault { expire: None, run: Some("true".to_owned()), ..base.faults[0].clone() }],
             ..base.clone()
         };
@@ -344,7 +366,7 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
 fn a_check_that_runs_on_no_node_is_refused() {
     let on = |on, hit, members, workers| {
         wrong(|lab| {
-            (lab.hit, lab.needs) = (hit, Needs { members, workers });
+            (lab.hit, lab.needs) = (hit, Needs::nodes(members, workers));
             lab.checks[0].on = on;
         })
     };
@@ -429,7 +451,7 @@ fn user_labs_are_added_to_the_built_in_ones() {
     write("own.toml", &own);
     write("notes.txt", "no lab");
     let all = labs(Some(dir.path())).expect("fine");
-    assert_eq!((all.len(), all.last().map(|lab| lab.name.as_str())), (BUILT_IN.len() + 1, Some("own")));
+    assert_eq!((all.len(), all.last().map(|lab| lab.name.as_str())), (built_in().len() + 1, Some("own")));
     write("twice.toml", BUILT_IN[0].1);
     write("typo.toml", &own.replace("points", "pionts"));
     write("bad.toml", "=");
@@ -439,10 +461,20 @@ fn user_labs_are_added_to_the_built_in_ones() {
 }
 
 #[test]
-fn unmet_requirements_are_explained() {
-    let needs = Needs { members: 3, workers: 1 };
-    insta::assert_snapshot!([needs.missing(1, 1), needs.missing(3, 0)].map(|missing| missing.expect("too small")).join("\n"));
-    assert_eq!(needs.missing(5, 2), None);
+fn mistakes_in_steps_and_add_ons_are_explained() {
+    let with = |change: fn(&mut Lab)| {
+        let mut lab = named("lesson-scheduler");
+        change(&mut lab);
+        problems(&lab).join("\n")
+    };
+    assert_eq!(with(|lab| lab.needs.addons = vec!["metrics".to_owned()]), "");
+    let messages = [
+        with(|lab| lab.needs.addons = vec!["dashboard".to_owned()]),
+        with(|lab| lab.solution[0].step = None),
+        with(|lab| lab.checks.retain(|check| check.step != Some(2))),
+        with(|lab| lab.solution.iter_mut().for_each(|part| part.step = Some(1))),
+    ];
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 /// The labs of a directory with one file.

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// The namespace has this label, so that a user's namespace of the same name is never touched.
 const LABEL: &str = "ktcw-vm/lab";
+/// The add-on that provides the shop's volumes.
+pub(crate) const ADDON: &str = "storage";
 const POLL: Duration = Duration::from_millis(250);
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(90);
@@ -26,7 +28,7 @@ pub(crate) fn lacking(plan: &Plan) -> Option<&'static str> {
     if !plan.spec.network.cni.is_built_in() {
         return Some("the built-in pod network for its shop");
     }
-    (!plan.addons.iter().any(|addon| addon.name == "storage")).then_some("the add-on storage for its shop")
+    (!plan.addons.iter().any(|addon| addon.name == ADDON)).then_some("the add-on storage for its shop")
 }
 
 /// The shop's objects, beginning with the namespace.
@@ -67,8 +69,17 @@ async fn owner(api: &Api) -> Result<Owner, ApiError> {
     })
 }
 
-/// Refuses a cluster in which the user has a namespace with the shop's name.
+/// Refuses a cluster that cannot give the shop its volumes, or in which the user has a namespace with the shop's name.
 pub(crate) async fn ensure_has_room(api: &Api, plan: &Plan) -> Result<(), OpError> {
+    let class = json!({ "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": { "name": "standard" } });
+    if api.find(&class).await.map_err(OpError::failed)?.is_none() {
+        let cluster = &plan.cluster;
+        return Err(OpError::failed("the lab's shop needs the StorageClass standard, which the cluster does not have").hint(
+            format!(
+                "if up was interrupted: ktcw-vm up -c {cluster}; if you have deleted it: ktcw-vm addon reset {ADDON} -c {cluster}"
+            ),
+        ));
+    }
     if owner(api).await.map_err(OpError::failed)? != Owner::User {
         return Ok(());
     }

@@ -21,6 +21,7 @@ pub(crate) struct Ledger {
     unconfirmed: BTreeSet<u64>,
     /// The shop may have lost the orders below this number, because the lab's fault has destroyed them.
     first_required: u64,
+    #[serde(default)]
     pub attempts: Series,
 }
 

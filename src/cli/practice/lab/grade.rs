@@ -3,11 +3,13 @@
 use super::status::{self, NO_ALERT};
 use crate::cli::args::{Format, Global};
 use crate::cli::{exit, render};
+use ktcw_engine::cluster::session::Session;
 use ktcw_engine::{Env, OpError};
 use ktcw_lab::check::{self, Checked, Report, Solved};
 use ktcw_lab::debrief;
 use ktcw_lab::grade::Score;
 use ktcw_model::event::Verdict;
+use ktcw_model::plan::Plan;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -21,17 +23,20 @@ pub(super) async fn check(global: &Global, env: &Env) -> Result<u8, OpError> {
             return Ok(exit::of_checks(false));
         }
     };
+    let plan = Session::open(env)?.plan;
     match global.format {
-        Format::Json => render::print_line(&json_of(env, &report).to_string()),
-        Format::Text => render::print(&text(env.cluster.as_str(), &report)),
+        Format::Json => render::print_line(&json_of(&plan, &report).to_string()),
+        Format::Text => render::print(&text(&plan, &report)),
     }
     Ok(if report.proved_nothing.is_some() { exit::INVALID } else { exit::of_checks(report.score.done) })
 }
 
-fn json_of(env: &Env, Report { open, score, notes, proved_nothing, solved }: &Report) -> Value {
+fn json_of(plan: &Plan, Report { open, score, notes, proved_nothing, finished_step, solved }: &Report) -> Value {
     let points = json!({ "got": score.got, "of": score.of, "done": score.done, "checks": [] });
     let grade = json!({
-        "cluster": env.cluster,
+        "cluster": plan.cluster,
+        "finished_step": finished_step,
+        "step": status::step_json(plan, open),
         "score": if open.is_revealed { json!(score) } else { points },
         "symptoms": score.symptoms(),
         "notes": if open.is_revealed { notes.as_slice() } else { &[] },
@@ -46,7 +51,12 @@ fn json_of(env: &Env, Report { open, score, notes, proved_nothing, solved }: &Re
     status::merged(status::identity(open), grade)
 }
 
-fn text(cluster: &str, Report { open, score, notes, proved_nothing, solved }: &Report) -> String {
+fn text(plan: &Plan, Report { open, score, notes, proved_nothing, finished_step, solved }: &Report) -> String {
+    let cluster = plan.cluster.as_str();
+    if let Some(step) = finished_step {
+        let commands = status::commands(status::next_commands(open), cluster);
+        return format!("step {step} is done\n{}\n{commands}", status::step_text(plan, open));
+    }
     let mut text = String::new();
     if open.is_revealed {
         text += &format!("{}\n", table(score));
@@ -61,7 +71,13 @@ fn text(cluster: &str, Report { open, score, notes, proved_nothing, solved }: &R
         (None, None) => text.extend(score.symptoms().iter().map(|symptom| format!("  - {symptom}\n"))),
     }
     const UNSOLVED: status::Commands = &[("hint", "show the next hint"), ("retry", "start again, with the same fault")];
-    format!("{text}\n{}", status::commands(if score.done { status::next_commands(open) } else { UNSOLVED }, cluster))
+    const IN_A_LESSON: status::Commands = &[("status", "show this step again"), ("hint", "get help"), ("retry", "start again")];
+    let commands = match (score.done, open.lab.is_lesson()) {
+        (true, _) => status::next_commands(open),
+        (false, true) => IN_A_LESSON,
+        (false, false) => UNSOLVED,
+    };
+    format!("{text}\n{}", status::commands(commands, cluster))
 }
 
 fn result_lines(Solved { result, orders, debrief }: &Solved) -> String {

@@ -3,10 +3,29 @@
 use crate::cli::args::{Format, Global, LabList};
 use crate::cli::{exit, render};
 use ktcw_engine::OpError;
-use ktcw_lab::format::Lab;
-use ktcw_lab::{catalogue, debrief, draw, lookup};
-use serde_json::json;
+use ktcw_engine::records::lab::{Done, Progress};
+use ktcw_lab::format::{Lab, Topic};
+use ktcw_lab::needs::{self, Lack};
+use ktcw_lab::{catalogue, debrief, lookup};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::path::Path;
+
+/// A lab, and where the learner stands with it.
+struct Row<'a> {
+    lab: &'a Lab,
+    done: Option<&'a Done>,
+    lack: Option<Lack>,
+    is_open: bool,
+}
+
+/// A part of the list. The variants are in the order of the list.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Section {
+    Course,
+    About(Topic),
+    Others,
+}
 
 /// Lists all labs with their requirements and the user's progress, or prints the schema of a lab file.
 pub(super) fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpError> {
@@ -14,39 +33,73 @@ pub(super) fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Resu
         render::print_pretty_json(&catalogue::schema())?;
         return Ok(exit::OK);
     }
-    let labs: Vec<Lab> = lookup::all(labs)?.into_iter().map(|entry| entry.lab).collect();
-    let (lab_records, plan) = lookup::known(&global.env()?)?;
-    let lacking = |lab: &Lab| draw::lacking(lab, plan.as_ref()?);
-    let is_open = |lab: &Lab| lab_records.open.as_ref().is_some_and(|open| !open.is_blind() && open.lab.name == lab.name);
-    if global.format == Format::Json {
-        let rows = labs.iter().map(|lab| {
-            json!({
-                "name": lab.name, "title": lab.title, "topic": lab.topic, "level": lab.level, "minutes": lab.minutes,
-                "needs": lab.needs, "lacking": lacking(lab), "done": lab_records.done.get(&lab.name), "open": is_open(lab),
-            })
-        });
-        render::print_pretty_json(&rows.collect::<Vec<_>>())?;
-        return Ok(exit::OK);
+    let env = global.env()?;
+    let entries = lookup::all(labs)?;
+    let (lab_records, plan) = lookup::known(&env)?;
+    let progress = Progress::of(&env.state_dir, &env.cluster)?;
+    let open = lab_records.open.filter(|open| !open.is_blind()).map(|open| open.lab.name);
+    let rows = entries.iter().map(|entry| Row {
+        lab: &entry.lab,
+        done: progress.0.get(&entry.lab.name),
+        lack: plan.as_ref().and_then(|plan| needs::lacking(&entry.lab, plan)),
+        is_open: open.as_ref() == Some(&entry.lab.name),
+    });
+    match global.format {
+        Format::Json => render::print_pretty_json(&rows.map(|row| row.json()).collect::<Vec<_>>())?,
+        Format::Text => render::print(&text(rows.collect())),
     }
-    let mut table = render::table(["lab", "title", "topic", "level", "min", "members", "workers", "progress"]);
-    for lab in &labs {
-        let progress = match (lab_records.done.get(&lab.name), lacking(lab)) {
-            (Some(done), _) if !is_open(lab) => debrief::summary(done),
-            (_, Some(missing)) => format!("needs {missing}"),
-            _ if is_open(lab) => "open".to_owned(),
-            _ => String::new(),
-        };
-        table.add_row([
-            lab.name.clone(),
-            lab.title.clone(),
-            lab.topic.map(|topic| topic.to_string()).unwrap_or_default(),
-            lab.level.to_string(),
-            lab.minutes.to_string(),
-            lab.needs.members.to_string(),
-            lab.needs.workers.to_string(),
-            progress,
-        ]);
-    }
-    render::print_line(&table.to_string());
     Ok(exit::OK)
+}
+
+fn text(rows: Vec<Row<'_>>) -> String {
+    let name_width = rows.iter().map(|row| row.lab.name.len()).max().unwrap_or(0);
+    let mut sections: BTreeMap<Section, Vec<Row<'_>>> = BTreeMap::new();
+    for row in rows {
+        sections.entry(row.section()).or_default().push(row);
+    }
+    let mut text = String::new();
+    for (section, mut rows) in sections {
+        let heading = match section {
+            Section::Course => "course".to_owned(),
+            Section::About(topic) => topic.to_string(),
+            Section::Others => "others".to_owned(),
+        };
+        let solved = rows.iter().filter(|row| row.done.is_some_and(|done| done.solved)).count();
+        text += &format!("{heading}: {solved} of {} solved\n", rows.len());
+        if section != Section::Course {
+            rows.sort_by_key(|row| row.lab.level);
+        }
+        for row in rows {
+            let Lab { name, level, minutes, title, .. } = row.lab;
+            text += &format!("  {name:name_width$}  {:12}  {minutes:3} min  {title}\n", level.to_string());
+            text.extend(row.standing().map(|standing| format!("    └ {standing}\n")));
+        }
+        text.push('\n');
+    }
+    text + "ktcw-vm lab next leads through the course, and then through the incidents from easy to hard\n"
+}
+
+impl Row<'_> {
+    fn section(&self) -> Section {
+        if self.lab.is_lesson() { Section::Course } else { self.lab.topic.map_or(Section::Others, Section::About) }
+    }
+
+    fn standing(&self) -> Option<String> {
+        match (self.done, &self.lack) {
+            _ if self.is_open => Some("open".to_owned()),
+            (Some(done), _) => Some(debrief::summary(done)),
+            (None, Some(Lack { what, command: Some(command) })) => Some(format!("needs {what}: {command}")),
+            (None, Some(Lack { what, command: None })) => Some(format!("needs {what}")),
+            (None, None) => None,
+        }
+    }
+
+    fn json(&self) -> Value {
+        let Row { lab, done, lack, is_open } = self;
+        json!({
+            "name": lab.name, "title": lab.title, "topic": lab.topic, "level": lab.level, "minutes": lab.minutes,
+            "is_lesson": lab.is_lesson(), "needs": lab.needs, "lacking": lack.as_ref().map(|lack| &lack.what),
+            "provided_by": lack.as_ref().and_then(|lack| lack.command.as_ref()), "done": done, "open": is_open,
+        })
+    }
 }

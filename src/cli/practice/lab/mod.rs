@@ -1,16 +1,17 @@
 //! `ktcw-vm lab`.
 
+mod class;
 mod grade;
 mod list;
 mod status;
 
 use crate::cli::args::{Format, Global, LabArgs, LabChoice, LabCommand, LabReset, LabSolution, LabTest};
-use crate::cli::wrapping::paragraph;
 use crate::cli::{exit, render};
 use ktcw_engine::records::lab::ResetAction;
 use ktcw_engine::snapshot::restore::Verification;
 use ktcw_engine::{Env, OpError};
-use ktcw_lab::draw::{Choice, Wish};
+use ktcw_lab::class::OpenLabs;
+use ktcw_lab::draw::{Choice, Order, Pool, Wish};
 use ktcw_lab::help::{self, Hint, Solution};
 use ktcw_lab::lookup::{all, found, open_or_found};
 use ktcw_lab::proof::{self, Proof, Scope};
@@ -25,8 +26,10 @@ pub(crate) async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> 
     let env = &global.env()?;
     match &args.command {
         LabCommand::List(args) => list::list(global, args, labs),
-        LabCommand::Start(choice) => Ok(show_start(global, &Box::pin(start::start(env, &wish(env, choice, labs)?)).await?)),
-        LabCommand::Next(choice) => Ok(show_start(global, &Box::pin(start::next(env, &wish(env, choice, labs)?)).await?)),
+        LabCommand::Start(choice) => start_lab(global, env, choice, labs, OpenLabs::Refuse).await,
+        LabCommand::Next(choice) => start_lab(global, env, choice, labs, OpenLabs::End).await,
+        LabCommand::Board(args) => class::board(global, env, args),
+        LabCommand::Forget(args) => class::forget(global, env, args),
         LabCommand::Retry => Ok(show_start(global, &Box::pin(start::retry(env)).await?)),
         LabCommand::Check => grade::check(global, env).await,
         LabCommand::Hint => hint(global, env),
@@ -38,10 +41,29 @@ pub(crate) async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> 
     }
 }
 
+async fn start_lab(
+    global: &Global,
+    env: &Env,
+    args: &LabChoice,
+    labs: Option<&Path>,
+    open_labs: OpenLabs,
+) -> Result<u8, OpError> {
+    let wish = wish(env, args, labs)?;
+    let started = match (&args.class.prefix, open_labs) {
+        (Some(prefix), _) => return class::start(global, env, prefix, &wish, open_labs).await,
+        (None, OpenLabs::Refuse) => Box::pin(start::start(env, &wish)).await?,
+        (None, OpenLabs::End) => Box::pin(start::next(env, &wish)).await?,
+    };
+    Ok(show_start(global, &started))
+}
+
 fn wish(env: &Env, args: &LabChoice, labs: Option<&Path>) -> Result<Wish, OpError> {
     let choice = match &args.name {
         Some(name) => Choice::Named(Box::new(open_or_found(env, labs, name)?)),
-        None => Choice::Random { among: all(labs)?, level: args.level, topic: args.topic },
+        None => {
+            let order = if args.random { Order::Random } else { Order::EasiestFirst };
+            Choice::Drawn(Pool { among: all(labs)?, level: args.level, topic: args.topic, order })
+        }
     };
     Ok(Wish { choice, seed: args.seed, delay: args.delay.clone() })
 }
@@ -51,6 +73,7 @@ fn show_start(global: &Global, Started { session, open, page, ended }: &Started)
         let start = json!({
             "cluster": session.plan.cluster,
             "story": status::story(open),
+            "step": status::step_json(&session.plan, open),
             "page": page,
             "snapshot": open.snapshot(),
             "seed": open.seed,
@@ -115,7 +138,7 @@ fn solution(global: &Global, env: &Env, args: &LabSolution, labs: Option<&Path>)
     let Solution { session, lab, hit, debrief } = help::solution(env, labs, args.name.as_deref())?;
     let placeholders = Placeholders { plan: &session.plan, hit: &hit };
     if args.commands {
-        render::print_lines(lab.solution.iter().flat_map(|step| placeholders.commands(step)));
+        render::print_lines(lab.solution.iter().flat_map(|step| placeholders.script_lines(step)));
         return Ok(exit::OK);
     }
     // The open lab has only the variant that it was started with.
@@ -127,11 +150,8 @@ fn solution(global: &Global, env: &Env, args: &LabSolution, labs: Option<&Path>)
             text += &format!("\nVariant {name}\n");
         }
         for step in &variant.solution {
-            let why = placeholders.fill_in(&step.why);
-            let commands = placeholders.shown_commands(step);
-            text += &format!("\n{}\n\n", paragraph(&why));
-            text.extend(commands.iter().map(|command| format!("  $ {command}\n")));
-            steps.push(json!({ "why": why, "run": commands, "variant": name }));
+            text += &status::part_text(placeholders, step);
+            steps.push(status::merged(status::part_json(placeholders, step), json!({ "variant": name })));
         }
     }
     text.extend(debrief.as_deref().map(|page| format!("\n{}\n", grade::debrief_line(page))));

@@ -5,12 +5,13 @@ use crate::cli::wrapping::paragraph;
 use crate::cli::{exit, render};
 use jiff::Timestamp;
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::records::lab::{LabRecords, Open, Phase, ShopNews, Title};
+use ktcw_engine::records::lab::{Open, Phase, Progress, ShopNews, Title};
 use ktcw_engine::{Env, OpError};
-use ktcw_lab::format::{Lab, Level};
+use ktcw_lab::format::{Lab, Level, Solved};
 use ktcw_lab::templates::Placeholders;
-use ktcw_lab::{records, shop};
+use ktcw_lab::{lesson, records, shop};
 use ktcw_model::host_time;
+use ktcw_model::plan::Plan;
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -24,14 +25,18 @@ pub(super) async fn status(global: &Global, env: &Env, args: &LabStatus) -> Resu
     if args.wait {
         await_alert(&session).await?;
     }
-    let lab_records = records::load(&session.dir)?;
-    let shop = lab_records.open.as_ref().and_then(|open| ShopNews::line(&session.dir, open, Timestamp::now()));
-    match (global.format, &lab_records.open) {
-        (Format::Json, _) => render::print_line(&json_of(&lab_records, shop).to_string()),
+    let open = records::load(&session.dir)?.open;
+    let progress = Progress::of(&env.state_dir, &env.cluster)?;
+    let shop = open.as_ref().and_then(|open| ShopNews::line(&session.dir, open, Timestamp::now()));
+    match (global.format, &open) {
+        (Format::Json, _) => {
+            let open = open.as_ref().map(|open| json_of(&session.plan, open, shop));
+            render::print_line(&json!({ "open": open, "done": progress }).to_string());
+        }
         (Format::Text, Some(open)) => render::print(&text(&session, open, shop)),
         (Format::Text, None) => render::print_line(&format!(
             "no lab is open; {} solved so far. To list all labs: ktcw-vm lab list -c {}",
-            lab_records.done.values().filter(|done| done.solved).count(),
+            progress.0.values().filter(|done| done.solved).count(),
             session.plan.cluster
         )),
     }
@@ -61,15 +66,43 @@ pub(super) fn story(open: &Open<Lab>) -> Option<&str> {
     (!open.hit.is_empty() && open.phase != Phase::Waiting || open.delay.is_none()).then_some(&open.lab.story)
 }
 
-fn json_of(lab_records: &LabRecords<Lab>, shop: Option<String>) -> Value {
-    let open = lab_records.open.as_ref().map(|open| {
-        let known = json!({
-            "phase": open.phase, "begun": open.begun, "hints": open.all_hints(), "looks": open.looks, "best": open.best,
-            "of": if open.is_blind() { open.of } else { Some(open.points()) }, "solved": open.solved, "story": story(open), "shop": shop,
-        });
-        merged(identity(open), known)
+fn json_of(plan: &Plan, open: &Open<Lab>, shop: Option<String>) -> Value {
+    let known = json!({
+        "phase": open.phase, "begun": open.begun, "hints": open.all_hints(), "looks": open.looks, "best": open.best,
+        "of": if open.is_blind() { open.of } else { Some(open.points()) }, "solved": open.solved, "story": story(open),
+        "step": step_json(plan, open), "shop": shop,
     });
-    json!({ "open": open, "done": lab_records.done })
+    merged(identity(open), known)
+}
+
+/// The step of a lesson that the learner can work on now.
+fn due_step(open: &Open<Lab>) -> Option<u8> {
+    lesson::current_step(open).filter(|_| open.phase == Phase::Open && open.solved.is_none())
+}
+
+/// The tasks of that step, or `null`.
+pub(super) fn step_json(plan: &Plan, open: &Open<Lab>) -> Value {
+    let tasks: Vec<Value> = lesson::tasks(open).map(|part| part_json(Placeholders { plan, hit: &open.hit }, part)).collect();
+    json!(due_step(open).map(|number| json!({ "number": number, "of": open.lab.steps(), "tasks": tasks })))
+}
+
+/// The tasks of that step, or nothing.
+pub(super) fn step_text(plan: &Plan, open: &Open<Lab>) -> String {
+    let tasks: String = lesson::tasks(open).map(|part| part_text(Placeholders { plan, hit: &open.hit }, part)).collect();
+    due_step(open).map(|number| format!("\nStep {number} of {}\n{tasks}", open.lab.steps())).unwrap_or_default()
+}
+
+/// One part of a solution.
+pub(super) fn part_json(placeholders: Placeholders<'_>, part: &Solved) -> Value {
+    json!({ "why": placeholders.fill_in(&part.why), "run": placeholders.shown_commands(part) })
+}
+
+/// One part of a solution.
+pub(super) fn part_text(placeholders: Placeholders<'_>, part: &Solved) -> String {
+    let commands: String =
+        placeholders.shown_commands(part).iter().map(|command| format!("  $ {}\n", command.trim_end())).collect();
+    let gap = if commands.is_empty() { "" } else { "\n" };
+    format!("\n{}\n{gap}{commands}", paragraph(&placeholders.fill_in(&part.why)))
 }
 
 /// One object with the fields of two.
@@ -93,8 +126,15 @@ pub(super) fn text(session: &Session, open: &Open<Lab>, news: Option<String>) ->
     text.extend(story(open).map(|story| format!("\n{}\n", paragraph(story))));
     if let Some(node) = session.plan.control_planes().next().filter(|_| open.baseline.has_shop) {
         let sample = format!("http://{}:{}/cgi-bin/order?sample", node.ip, shop::PORT);
-        text += &format!("\nThe shop is in the namespace {}. To try it: curl '{sample}'\n", shop::NAMESPACE);
+        // From this computer, a fork's addresses lead to the original.
+        let via = if session.plan.resolved.fork_of.is_some() {
+            format!("ktcw-vm ssh {} -c {cluster} -- ", node.name)
+        } else {
+            String::new()
+        };
+        text += &format!("\nThe shop is in the namespace {}. To try it: {via}curl '{sample}'\n", shop::NAMESPACE);
     }
+    text += &step_text(&session.plan, open);
     let placeholders = Placeholders { plan: &session.plan, hit: &open.hit };
     for (number, hint) in (1..).zip(lab.hints.iter().take(open.hints)) {
         text += &format!("\nhint {number}: {}\n", placeholders.fill_in(hint));
@@ -139,7 +179,8 @@ pub(super) type Commands = &'static [(&'static str, &'static str)];
 pub(super) fn next_commands(open: &Open<Lab>) -> Commands {
     const RESET: (&str, &str) = ("reset", "restore the cluster");
     match open.phase {
-        Phase::Open if open.solved.is_some() => &[("next", "get the next incident"), RESET],
+        Phase::Open if open.solved.is_some() => &[("next", "start the next lab"), RESET],
+        Phase::Open if open.lab.is_lesson() => &[("check", "check this step, and show the next"), ("hint", "get help"), RESET],
         Phase::Open => &[("check", "check your solution"), ("hint", "show the next hint"), RESET],
         Phase::Waiting => &[("status --wait", "wait for the alert"), RESET],
         Phase::Saving | Phase::Breaking | Phase::Trial | Phase::Rewinding | Phase::Closing => &[RESET],

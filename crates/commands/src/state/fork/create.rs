@@ -14,6 +14,7 @@ use ktcw_engine::images::reload::reload;
 use ktcw_engine::observe::health::await_healthy;
 use ktcw_engine::power::clocks::sync_clocks_after_boot;
 use ktcw_engine::provision::teardown;
+use ktcw_engine::records::lab::SavedLab;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup::named;
 use ktcw_health::{HealthReport, Since};
@@ -46,8 +47,10 @@ pub struct ForkOptions {
 pub struct Forked {
     /// Whether the VMs resumed from the snapshot's memory instead of booting.
     pub from_memory: bool,
-    /// The health checks; `None` without [`ForkOptions::verify`].
+    /// The health checks; `None` without [`ForkOptions::verify`], or with a lab.
     pub report: Option<HealthReport>,
+    /// Whether the snapshot has an unsolved lab, which is now open in the fork.
+    pub has_lab: bool,
 }
 
 /// The names that consist of `prefix` and the numbers from 1 to `count`.
@@ -109,9 +112,17 @@ pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: ForkO
     or_interrupted(&origin.stop, "No changes were made.", check::ensure_host_fits(&origin, &record, &plan, options.new_forks))
         .await??;
 
+    let lab = SavedLab::of(&origin.session.dir, snapshot)?;
+    let has_lab = lab.is_some();
+    // The checks would fail, and name the lab's cause.
+    let options = ForkOptions { verify: options.verify && !has_lab, ..options };
+
     env.status(&format!("{name}: copying snapshot {snapshot}"));
     let creating = async move {
         let fork = copy::directory(env, &origin, &plan, &record)?;
+        if let Some(lab) = lab {
+            lab.open_in(&fork.session.dir, &fork.lock, Timestamp::now())?;
+        }
         let wanted = if options.boot { Startup::Boot } else { Startup::FromMemory };
         let startup = copy::vms(&origin.session.plan, &fork, snapshot, wanted).await?;
         // Only now does the next fork see how much memory this one has taken.
@@ -120,7 +131,7 @@ pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: ForkO
         let report =
             fork_namespace::run_inside(env, async move || or_interrupted(&stop, "", start(fork, options, startup)).await?)
                 .await?;
-        Ok::<_, OpError>(Forked { from_memory: startup == Startup::FromMemory, report })
+        Ok::<_, OpError>(Forked { from_memory: startup == Startup::FromMemory, report, has_lab })
     };
     match creating.await {
         Ok(forked) => {

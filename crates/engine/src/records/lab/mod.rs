@@ -1,11 +1,15 @@
 //! Lab records of a cluster: the open lab with its phase, and past results.
 //! Every phase is saved before it begins, so that the next command can recover from a crash.
 
+mod in_snapshot;
 mod open;
+mod progress;
 mod sealed;
 mod shop_news;
 
+pub use in_snapshot::SavedLab;
 pub use open::{Baseline, Done, Open, Phase, TRIAL_SNAPSHOT, Title};
+pub use progress::{Progress, clusters_of_the_user, is_fork};
 pub use shop_news::ShopNews;
 
 use crate::error::reason::Reason;
@@ -257,12 +261,20 @@ impl<L: LabDefinition> LabRecords<L> {
         done.saw_solution |= !done.solved;
     }
 
+    /// Deletes all results, also that of the open lab if it is solved. A lab that the learner still works on will have one.
+    pub fn forget_results(&mut self) {
+        self.done.clear();
+        if let Some(open) = &mut self.open {
+            open.is_forgotten = open.solved.is_some();
+        }
+    }
+
     /// Closes the open lab. An attempt that the user has worked on becomes the lab's result, unless that says "solved" already.
     pub fn close(&mut self, now: Timestamp) {
         let Some(open) = self.open.take() else { return };
         let was_worked_on = open.looks > 0 || open.all_hints() > 0 || open.saw_solution;
         let is_solved = self.done.get(open.lab.name()).is_some_and(|done| done.solved);
-        if was_worked_on && !is_solved && !open.is_test {
+        if was_worked_on && !is_solved && !open.is_test && !open.is_forgotten {
             self.done.insert(open.lab.name().to_owned(), open.result(now));
         }
     }

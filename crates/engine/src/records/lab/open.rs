@@ -79,6 +79,9 @@ pub struct Open<L = LabOutline> {
     pub hints: usize,
     /// How often it was checked.
     pub looks: u32,
+    /// How many steps of a lesson are done. The last one never counts here, because it solves the lesson.
+    #[serde(default)]
+    pub steps_done: u8,
     /// The most points that one `lab check` has given so far.
     pub best: u32,
     /// When all checks passed for the first time, if they ever have.
@@ -117,6 +120,9 @@ pub struct Open<L = LabOutline> {
     /// Whether `lab test` has started it. It then leaves no result.
     #[serde(default)]
     pub is_test: bool,
+    /// Whether `lab forget` has deleted its result, which its end must then not bring back.
+    #[serde(default)]
+    pub is_forgotten: bool,
 }
 
 /// The result of an attempt at a lab.
@@ -132,7 +138,8 @@ pub struct Done {
     pub looks: u32,
     /// All checks passed together at least once.
     pub solved: bool,
-    pub(crate) closed: Timestamp,
+    /// When the attempt was solved or has ended.
+    pub closed: Timestamp,
     /// Whether the learner has looked at the solution before solving it.
     #[serde(default)]
     pub saw_solution: bool,
@@ -156,6 +163,7 @@ impl<L> Open<L> {
             begun,
             hints: 0,
             looks: 0,
+            steps_done: 0,
             best: 0,
             solved: None,
             of: None,
@@ -171,6 +179,7 @@ impl<L> Open<L> {
             remembered: BTreeMap::new(),
             is_attended: false,
             is_test: false,
+            is_forgotten: false,
         }
     }
 

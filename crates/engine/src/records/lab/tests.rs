@@ -214,3 +214,15 @@ fn a_look_at_a_solution_is_recorded_alike_whether_or_not_it_is_that_of_the_incid
     assert!(right.saw_solution && !right.solved && counts);
     assert_eq!(after_look_at("another"), (right, false));
 }
+
+#[test]
+fn a_forgotten_result_does_not_come_back_when_its_lab_is_closed() {
+    let results_after_closing = |solved: Option<Timestamp>| {
+        let open = Open { looks: 1, solved, ..Open::new(crate::samples::lab("a"), Phase::Open, 0, Timestamp::UNIX_EPOCH) };
+        let mut lab_records = LabRecords { open: Some(open), ..LabRecords::default() };
+        lab_records.forget_results();
+        lab_records.close(Timestamp::UNIX_EPOCH);
+        lab_records.done.len()
+    };
+    assert_eq!((results_after_closing(Some(Timestamp::UNIX_EPOCH)), results_after_closing(None)), (0, 1));
+}
