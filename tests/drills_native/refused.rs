@@ -33,7 +33,7 @@ fn refused_drills_change_nothing() {
         assert!(matches!(error, RunError::NoTarget(NoTarget::Workers { needs: 1, has: 0, .. })), "{error}");
         let error = refused("apiserver-kill", &log).await;
         assert!(matches!(error, RunError::NoTarget(NoTarget::ControlPlanes { needs: 2, has: 0, .. })), "{error}");
-        let other = Pending { run: "earlier".to_owned(), drill: "bridge".to_owned(), repair: vec![], tidy: vec![], until: None };
+        let other = Pending { run: "earlier".to_owned(), drill: "bridge".to_owned(), ..Pending::default() };
         let active = MemoryLog::default();
         active.record(&other).expect("recorded");
         let error = refused("leader-kill", &active).await;

@@ -178,7 +178,7 @@ mod tests {
     fn active(worker: u8, fault: &str) -> Pending {
         let repair = on(worker, fault).repair;
         let until = Some(Timestamp::UNIX_EPOCH);
-        Pending { run: "id".to_owned(), drill: fault.to_owned(), repair, tidy: Vec::new(), until }
+        Pending { run: "id".to_owned(), drill: fault.to_owned(), repair, until, ..Pending::default() }
     }
 
     #[test]

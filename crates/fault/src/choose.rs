@@ -94,7 +94,8 @@ impl Chooser<'_> {
             FaultTarget::AllWorkers if self.view.workers.is_empty() => Err(self.no_match("workers", "the cluster has none")),
             FaultTarget::AllWorkers => Ok(whole_nodes(self.workers(), "all workers")),
             FaultTarget::Everything => Ok(whole_nodes(self.members().chain(self.workers()), "every VM")),
-            FaultTarget::Node(node) => self.named_node(node),
+            FaultTarget::Node(node) => self.named_nodes(std::slice::from_ref(node)),
+            FaultTarget::Link(ends) => self.named_nodes(ends),
             FaultTarget::Host => self.hosts(None, &self.by_seed()),
             FaultTarget::HostOfLeader => self.hosts(Some(&self.leader()?), "the leader's host"),
             FaultTarget::HostOfVip => self.hosts(Some(&self.vip_holder()?), "the host with the virtual address"),
@@ -229,11 +230,11 @@ impl Chooser<'_> {
         Ok(whole_nodes([worker.node.clone()], format!("the worker with the most pods: {}", worker.pods)))
     }
 
-    fn named_node(&self, node: &NodeName) -> Result<Chosen, NoTarget> {
-        if !self.members().chain(self.workers()).any(|known| known == *node) {
+    fn named_nodes(&self, nodes: &[NodeName]) -> Result<Chosen, NoTarget> {
+        if let Some(node) = nodes.iter().find(|node| !self.members().chain(self.workers()).any(|known| known == **node)) {
             return Err(self.no_match("a node", format!("the cluster has no node {node}")));
         }
-        Ok(whole_nodes([node.clone()], "named in the drill"))
+        Ok(whole_nodes(nodes.iter().cloned(), "named in the drill"))
     }
 
     /// Chooses all nodes of the host that runs `anchor`, or of any host without one. `two-hosts` adds those of a second host.

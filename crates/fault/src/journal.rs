@@ -78,7 +78,7 @@ mod tests {
                 Act::Start { node: NodeName::controller(1), process: crate::model::fault::Process::Etcd },
             ],
             tidy: vec![Act::AwaitHealthy],
-            until: None,
+            ..Pending::default()
         };
         let first = open_log();
         first.journal.undo("something else", None, serde_json::json!({})).expect("written");

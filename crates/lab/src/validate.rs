@@ -211,7 +211,7 @@ fn hit_problems(lab: &Lab) -> Vec<String> {
 /// or all workers just get the smallest cluster of all.
 pub(super) fn min_cluster_size(hit: &FaultTarget) -> Needs {
     match hit {
-        FaultTarget::Follower | FaultTarget::LeaderAndFollower => Needs::nodes(2, 0),
+        FaultTarget::Follower | FaultTarget::LeaderAndFollower | FaultTarget::Link(_) => Needs::nodes(2, 0),
         FaultTarget::TwoFollowers | FaultTarget::Minority => Needs::nodes(3, 0),
         FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => Needs::nodes(1, 1),
         FaultTarget::Leader
@@ -261,7 +261,7 @@ pub(super) fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
         | FaultTarget::ControllerManagerHolder
         | FaultTarget::SchedulerHolder
         | FaultTarget::VipHolder => 1,
-        FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => 2,
+        FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers | FaultTarget::Link(_) => 2,
         FaultTarget::Minority => members.saturating_sub(1) / 2,
         FaultTarget::Majority => members.saturating_sub(1) / 2 + 1,
         FaultTarget::AllMembers

@@ -36,7 +36,7 @@ pub(crate) struct FaultInject {
     /// The fault's options; `fault inject TYPE --help` lists them
     #[arg(value_name = "KEY=VALUE")]
     pub options: Vec<String>,
-    /// pod=NAME, pods=SELECTOR, one-pod=SELECTOR, node-of=SELECTOR, node=NAME, worker, all-workers, leader, …
+    /// pod=NAME, pods=SELECTOR, one-pod=SELECTOR, node-of=SELECTOR, node=NAME, link=NAME,NAME, worker, all-workers, leader, …
     #[arg(long, value_name = "RULE")]
     pub target: FaultTarget,
     /// Namespaces of the target's pods [default: default]

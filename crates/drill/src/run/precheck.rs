@@ -175,7 +175,8 @@ impl Precheck<'_> {
     /// Checks that the cluster has the nodes and the claims that the drill needs. The pods and roles of later faults may not exist yet.
     fn check_nodes(&self, view: &ClusterView) -> Result<(), RunError> {
         for (fault, target) in self.drill.faults() {
-            if matches!(target, FaultTarget::Node(_) | FaultTarget::AllWorkers | FaultTarget::AllDataPods) {
+            if matches!(target, FaultTarget::Node(_) | FaultTarget::Link(_) | FaultTarget::AllWorkers | FaultTarget::AllDataPods)
+            {
                 choose(&self.drill.request(fault, target), view, self.options.seed)?;
             }
         }

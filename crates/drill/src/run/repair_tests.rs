@@ -117,6 +117,7 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
     let log = MemoryLog::default();
     let (drill, chosen, script) = cut();
     let pending = Pending {
+        in_effect: vec![],
         run: options.run.clone(),
         drill: drill.name.clone(),
         repair: script.repair.clone(),

@@ -161,7 +161,13 @@ impl<'a> RunState<'a> {
     /// The journal entry that lets another process repair this run.
     pub(crate) fn journal_entry(&self, repair: &[Act]) -> Pending {
         let tidy = self.cleanup_acts();
-        Pending { run: self.record.run.clone(), drill: self.drill.name.clone(), repair: repair.to_vec(), tidy, until: None }
+        Pending {
+            run: self.record.run.clone(),
+            drill: self.drill.name.clone(),
+            repair: repair.to_vec(),
+            tidy,
+            ..Pending::default()
+        }
     }
 }
 

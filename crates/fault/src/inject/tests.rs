@@ -319,7 +319,7 @@ fn guests_of(states: Arc<Mutex<Option<Arc<FakeHost>>>>, plan: Plan, rules: NodeN
 }
 
 fn pending(run: &str, repair: Vec<Act>) -> Pending {
-    Pending { run: run.to_owned(), drill: "isolate-leader".to_owned(), repair, tidy: vec![], until: None }
+    Pending { run: run.to_owned(), drill: "isolate-leader".to_owned(), repair, ..Pending::default() }
 }
 
 /// The drill was killed, and then the VMs went off: the repair script needs SSH, so the VMs must be started first.

@@ -39,7 +39,7 @@ pub(crate) mod writeback;
 use crate::model::claim::Claim;
 use crate::model::disk::Stall;
 use crate::model::error::FaultError;
-use crate::model::fault::{Fault, Process};
+use crate::model::fault::{Fault, Process, Shape};
 use crate::model::profile::{Preset, Profile};
 use crate::model::script::Script;
 use crate::model::selector;
@@ -213,6 +213,7 @@ impl Fault {
         let mut problems = self.kind().problems();
         let is_well_formed = match target {
             FaultTarget::Pod(name) => selector::check_pod_name(name),
+            FaultTarget::Link(ends) => check_link(self, ends),
             _ => target.selector().map_or(Ok(()), selector::check),
         };
         match is_well_formed {
@@ -288,6 +289,17 @@ fn only(target: &FaultTarget, why: &str, accepted: &[FaultTarget]) -> Result<(),
     }
     let names: Vec<&str> = accepted.iter().map(FaultTarget::as_str).collect();
     Err(FaultError::user(format!("target: {why}; accepted: {}", names.join(", "))))
+}
+
+/// Other faults would hit both ends instead of the link. Only between controllers is there always traffic to prove a fault.
+fn check_link(fault: &Fault, [one, other]: &[NodeName; 2]) -> Result<(), FaultError> {
+    if !matches!(fault, Fault::Slow { .. } | Fault::Cut { shape: Shape::Bridge, .. }) {
+        return Err(FaultError::user("this fault does not affect a single link; accepted: slow, and cut with the shape bridge"));
+    }
+    if one == other || one.role() != Role::Controller || other.role() != Role::Controller {
+        return Err(FaultError::user("a link has two different controllers as its ends; for a worker, use partition"));
+    }
+    Ok(())
 }
 
 /// Accepts only the targets that always choose etcd members.

@@ -30,6 +30,7 @@ impl FaultKind for Cut {
             (_, Ports::All) => {
                 Err(FaultError::user("fault.shape: only hosts can be isolated on all ports; accepted: isolate, bridge"))
             }
+            (Shape::Bridge, _) if matches!(target, FaultTarget::Link(_)) => Ok(()),
             (Shape::Bridge, _) => only(target, "the shape bridge needs two members", &[LeaderAndFollower, TwoFollowers]),
             (Shape::SplitAll, _) => only(target, "the shape split-all affects all members", &[AllMembers]),
             (Shape::Isolate | Shape::Deaf | Shape::Mute, _) => only_members(target, NEEDS_MEMBERS),

@@ -1,4 +1,4 @@
-//! `slow`: the packets that a node sends, or those between two hosts, are delayed or lost.
+//! `slow`: the packets that a node sends, or those between two controllers or hosts, are delayed or lost.
 
 use super::{only, only_nodes};
 use crate::kinds::{FaultKind, Scene};
@@ -69,6 +69,16 @@ impl FaultKind for Slow {
         let Slow { delay_ms, jitter_ms, loss_percent } = *self;
         let claim = |node| Claim::Slowed { node, delay_ms, jitter_ms, loss_percent };
         let repair = scene.each_node(|node| Act::Unslow { node });
+        if let FaultTarget::Link([a, b]) = scene.target {
+            let inject = [(a, b), (b, a)].map(|(from, to)| Act::SlowLink {
+                node: from.clone(),
+                peers: vec![to.clone()],
+                delay_ms,
+                jitter_ms,
+                loss_percent,
+            });
+            return Script::new(inject.into(), scene.each_node(claim), repair);
+        }
         let [a, b] = scene.target_hosts()[..] else {
             let inject = scene.each_node(|node| Act::Slow { node, delay_ms, jitter_ms, loss_percent });
             return Script::new(inject, scene.each_node(claim), repair);

@@ -16,6 +16,22 @@ fn three() -> Vec<NodeName> {
 }
 
 #[test]
+fn a_link_is_the_target_only_of_faults_of_a_link() {
+    let accepts = |fault: &str, target: &str| {
+        let words: Vec<String> = fault.split(' ').map(str::to_owned).collect();
+        crate::active::parse(&words[0], &words[1..]).unwrap().problems(&target.parse().unwrap()).is_empty()
+    };
+    let link = "link=controller-0,controller-2";
+    assert!(accepts("cut shape=bridge", link) && accepts("slow delay_ms=200", link));
+    assert!(!accepts("power-off", link) && !accepts("cut shape=isolate", link) && !accepts("cut shape=bridge ports=all", link));
+    assert!(
+        !accepts("slow delay_ms=1", "link=controller-0,worker-0")
+            && !accepts("slow delay_ms=1", "link=controller-0,controller-0")
+    );
+    assert!("link=controller-0".parse::<FaultTarget>().is_err());
+}
+
+#[test]
 fn every_drill_has_acts_claims_and_a_repair() {
     for drill in built_in().expect("parses") {
         let script = script(&drill.fault, &three()[..2], &three(), &Timing::native(), "/snapshot");

@@ -34,12 +34,15 @@ pub struct FaultLogError {
 }
 
 /// A fault that may be active.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
     /// The name of the run, which is the key in the fault log.
     pub run: String,
     /// The name of the drill, for messages.
     pub drill: String,
+    /// The acts whose effect may last now. Only views read them; a repair does not need them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub in_effect: Vec<Act>,
     /// The acts that undo the fault, even if its injection was interrupted.
     pub repair: Vec<Act>,
     /// The acts that undo the preparation for the fault.

@@ -25,11 +25,12 @@ pub struct Rule {
 /// What a partition blocks on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Barrier {
-    pub(crate) node: NodeName,
+    /// Where the rules are installed.
+    pub node: NodeName,
     /// What the node can no longer reach.
     pub from: Side,
     /// Of the connections that it blocks. `None`: both.
-    pub(crate) direction: Option<Direction>,
+    pub direction: Option<Direction>,
     /// The peers on the node's own side.
     pub(crate) spared: Vec<NodeName>,
 }

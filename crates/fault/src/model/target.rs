@@ -75,6 +75,8 @@ pub enum FaultTarget {
     Node(NodeName),
     /// Every worker, whether it is Ready or not.
     AllWorkers,
+    /// The link between these two controllers, for `cut` with the shape `bridge`, and for `slow`.
+    Link([NodeName; 2]),
 }
 
 impl FaultTarget {
@@ -155,6 +157,7 @@ impl FaultTarget {
             FaultTarget::PodTakingWrites => "pod-taking-writes",
             FaultTarget::Node(_) => "node",
             FaultTarget::AllWorkers => "all-workers",
+            FaultTarget::Link(_) => "link",
         }
     }
 
@@ -184,6 +187,7 @@ impl std::str::FromStr for FaultTarget {
     type Err = serde_json::Error;
     fn from_str(text: &str) -> Result<FaultTarget, serde_json::Error> {
         let value = match text.split_once('=') {
+            Some(("link", ends)) => serde_json::json!({ "link": ends.split(',').collect::<Vec<_>>() }),
             Some((key, value)) => serde_json::json!({ key: value }),
             None => text.into(),
         };

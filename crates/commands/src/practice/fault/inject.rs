@@ -198,7 +198,7 @@ impl Injection<'_> {
         let unproven = proofs.iter().filter(|(_, proof)| !proof.held).map(|(claim, _)| claim);
         if let Some(power_cut) = crash::fallback(unproven) {
             self.env.status(&format!("something still uses the old file system, so the crash must {}", power_cut.inject[0]));
-            self.record([&power_cut.repair[..], &script.repair].concat())?;
+            self.record(&script, [&power_cut.repair[..], &script.repair].concat())?;
             script = crash::with_fallback(script, &power_cut);
             proofs.retain(|(claim, _)| script.claims.contains(claim));
             proofs.extend(perform_and_prove(self.context, &power_cut).await?);
@@ -213,7 +213,7 @@ impl Injection<'_> {
             return Err(OpError::new(Kind::Interrupted, "interrupted"));
         }
         // The duration counts from the proof, so the end moves.
-        Ok((proofs, self.record(script.repair)?))
+        Ok((proofs, self.record(&script, script.repair.clone())?))
     }
 
     /// Makes sure that the fault ends even if this process dies: by the journal, a background process, and timers on the nodes.
@@ -223,19 +223,26 @@ impl Injection<'_> {
         }
         // Until the power is cut, a stalled disk needs a repair too.
         let releases = stall.iter().flat_map(|stall| stall.disks.clone()).map(|(node, disk)| Act::ReleaseDisk { node, disk });
-        self.record(script.repair.iter().cloned().chain(releases).collect())?;
+        self.record(script, script.repair.iter().cloned().chain(releases).collect())?;
         background::start(self.env, &self.context.dir, &["fault", "expire", &self.id], LOG)
             .map_err(|error| OpError::failed(error).context("could not start the process that ends the fault"))?;
         start_timers(self.context, script).await
     }
 
     /// Records the fault in the journal with these acts as its repair. Returns its new end, which is `duration` from now.
-    fn record(&self, repair: Vec<Act>) -> Result<Option<Timestamp>, OpError> {
+    fn record(&self, script: &Script, repair: Vec<Act>) -> Result<Option<Timestamp>, OpError> {
         if !self.needs_repair {
             return Ok(None);
         }
         let until = Some(Timestamp::now() + self.duration);
-        let pending = Pending { run: self.id.clone(), drill: self.description.clone(), repair, tidy: Vec::new(), until };
+        let pending = Pending {
+            run: self.id.clone(),
+            drill: self.description.clone(),
+            in_effect: script.inject.clone(),
+            repair,
+            tidy: Vec::new(),
+            until,
+        };
         self.context.log.record(&pending).map_err(OpError::failed)?;
         Ok(until)
     }

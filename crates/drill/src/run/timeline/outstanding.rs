@@ -13,6 +13,10 @@ use std::cell::RefCell;
 #[derive(Default)]
 pub(super) struct OutstandingRepairs {
     repairs: RefCell<Vec<Repair>>,
+    /// The script of each fault that may still have a repair among them.
+    scripts: RefCell<Vec<Script>>,
+    /// The repairs as they were when the last script was added, which is what the journal has.
+    journalled: RefCell<Vec<Act>>,
 }
 
 struct Repair {
@@ -32,7 +36,17 @@ pub(super) struct Timers {
 impl OutstandingRepairs {
     /// Adds the repair of a script.
     pub(super) fn add(&self, script: &Script, timer_due: At) {
+        let mut scripts = self.scripts.borrow_mut();
+        // A later round may bring the same repair back.
+        scripts.retain(|earlier| self.is_unrepaired(earlier));
+        // The acts of a sequence undo each other, so they are never all in effect.
+        scripts.extend((!script.is_sequence).then(|| script.clone()));
         self.repairs.borrow_mut().extend(script.repair.iter().map(|act| Repair { act: act.clone(), timer_due }));
+        self.journalled.replace(self.acts());
+    }
+
+    pub(super) fn journalled(&self) -> Vec<Act> {
+        self.journalled.borrow().clone()
     }
 
     /// Removes an act that has succeeded, or that is no longer needed.
@@ -46,6 +60,20 @@ impl OutstandingRepairs {
 
     pub(super) fn contains(&self, act: &Act) -> bool {
         self.repairs.borrow().iter().any(|repair| repair.act == *act)
+    }
+
+    fn is_unrepaired(&self, script: &Script) -> bool {
+        script.repair.iter().any(|act| self.contains(act))
+    }
+
+    /// The acts that have injected the faults which are not repaired yet.
+    pub(super) fn in_effect(&self) -> Vec<Act> {
+        self.scripts
+            .borrow()
+            .iter()
+            .filter(|script| self.is_unrepaired(script))
+            .flat_map(|script| script.inject.clone())
+            .collect()
     }
 
     /// Returns an outstanding act that would also undo this script, or that the repair of this script would perform too early.
@@ -97,6 +125,21 @@ mod tests {
         outstanding.add(&repaired_by(&elsewhere), At(90));
         outstanding.add(&repaired_by(&new), At(30));
         assert_eq!(outstanding.timers_for(&repaired_by(&new)), Timers { acts: vec![earlier, new], due: Some(At(50)) });
+    }
+
+    #[test]
+    fn a_fault_is_in_effect_until_its_repair_and_a_later_one_does_not_revive_it() {
+        let node = NodeName::worker(0);
+        let repair = Act::SetClock { node: node.clone() };
+        let skew = |seconds| Script { inject: vec![Act::SkewClock { node: node.clone(), seconds }], ..repaired_by(&repair) };
+        let outstanding = OutstandingRepairs::default();
+        outstanding.add(&skew(10), At(1));
+        assert_eq!(outstanding.in_effect(), skew(10).inject);
+        outstanding.remove(&repair);
+        assert_eq!(outstanding.in_effect(), []);
+        assert_eq!(outstanding.journalled(), skew(10).repair, "another process must still wait for the node");
+        outstanding.add(&skew(20), At(2));
+        assert_eq!(outstanding.in_effect(), skew(20).inject);
     }
 
     #[test]

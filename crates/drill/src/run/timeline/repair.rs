@@ -5,6 +5,7 @@
 //! 3. If this process dies, timers on the nodes undo the fault.
 //! 4. The journal lets another process repair whatever is left after that.
 
+use super::outstanding::OutstandingRepairs;
 use super::steps::{Milestone, StepHandle};
 use super::{Timeline, TimelineRecord};
 use crate::run::state::RunState;
@@ -14,6 +15,7 @@ use ktcw_fault::inject::PROOF_TIMEOUT;
 use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::fault_log::{FaultLogError, Pending};
 use ktcw_fault::model::injector::{Leftover, RepairScope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
@@ -52,10 +54,25 @@ impl Timeline<'_> {
             )));
         }
         self.outstanding.add(script, now.plus(timeout));
-        self.state.log.record(&self.state.journal_entry(&self.outstanding.acts())).map_err(Failure::ours)?;
+        self.journal().map_err(Failure::ours)?;
         let timers = self.outstanding.timers_for(script);
         let delay = timers.due.map_or(timeout, |due| due.since(now));
         self.state.injector.arm(&timers.acts, delay).await.map_err(Failure::ours)
+    }
+
+    fn journal(&self) -> Result<(), FaultLogError> {
+        let entry = self.state.journal_entry(&self.outstanding.journalled());
+        self.state.log.record(&Pending { in_effect: self.outstanding.in_effect(), ..entry })
+    }
+
+    /// Takes outstanding acts off the list, and tells views which faults have ended with that. The journal keeps their repairs.
+    pub(super) fn settle(&self, take_off: impl FnOnce(&OutstandingRepairs)) {
+        let before = self.outstanding.in_effect();
+        take_off(&self.outstanding);
+        if self.outstanding.in_effect() != before {
+            // If this fails, the earlier entry is just as good for a repair.
+            let _ = self.journal();
+        }
     }
 
     /// Undoes the fault of one step. An act that fails stays outstanding for the final repair, and the step stays active until
@@ -65,7 +82,7 @@ impl Timeline<'_> {
         let repair = step.script().repair;
         for act in &repair {
             if step.is_repaired_by_power_cut(act) || self.perform_repair(step, act).await.is_ok() {
-                self.outstanding.remove(act);
+                self.settle(|outstanding| outstanding.remove(act));
             }
         }
         if !repair.iter().any(|act| self.outstanding.contains(act)) {
@@ -113,6 +130,9 @@ impl Timeline<'_> {
         let scope = self.steps.scope();
         let undone = self.state.with_load_backoff(self.undo(&scope, &self.outstanding.acts())).await;
         self.steps.end_all();
+        if undone.is_ok() {
+            self.settle(OutstandingRepairs::clear);
+        }
         let leftovers = match undone {
             Ok(()) => Ok(Vec::new()),
             Err(_) => leftovers(injector, &scope, &self.state.cleanup_acts()).await.map_err(|error| error.to_string()),

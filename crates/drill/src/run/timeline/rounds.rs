@@ -1,5 +1,6 @@
 //! Repeats the first fault of a drill. Each round is a step of its own, so the judge needs no special rules for most limits.
 
+use super::outstanding::OutstandingRepairs;
 use super::steps::StepHandle;
 use super::{Stop, Timeline};
 use crate::run::state::RunState;
@@ -53,7 +54,7 @@ impl Timeline<'_> {
             return Ok(());
         }
         self.undo(&RepairScope::of([&script]), &failed_acts).await?;
-        self.outstanding.clear();
+        self.settle(OutstandingRepairs::clear);
         round.end();
         self.avoid_disturbed_nodes();
         Ok(())

@@ -143,7 +143,7 @@ impl Injector for FakeProcess {
 async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog, script: &Script) {
     let repair = script.repair.clone();
     let tidy = script.tidy.clone();
-    log.record(&Pending { run: "r".to_owned(), drill: "d".to_owned(), repair, tidy, until: None }).expect("recorded");
+    log.record(&Pending { run: "r".to_owned(), drill: "d".to_owned(), repair, tidy, ..Pending::default() }).expect("recorded");
     for act in &script.prepare {
         crate::inject::perform(etcd_cluster, process, act).await.expect("done");
     }

@@ -1,8 +1,11 @@
 //! Describes acts for progress lines and errors. Each description completes the phrase "failed to …".
 
 use super::Act;
+use crate::model::fault::Direction;
+use crate::model::packets::Rule;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
 use std::fmt;
 
 impl fmt::Display for Act {
@@ -14,13 +17,13 @@ impl fmt::Display for Act {
             Act::Start { node, process } => write!(f, "start {process} on {node}"),
             Act::Pause { node, process } => write!(f, "pause {process} on {node}"),
             Act::Continue { node, process } => write!(f, "continue {process} on {node}"),
-            Act::Cut { node, rules } => write!(f, "drop packets on {node} ({} rules)", rules.len()),
+            Act::Cut { node, rules } => f.write_str(&describe_cut(node, rules)),
             Act::Uncut { node } => write!(f, "remove packet rules on {node}"),
             Act::Slow { node, delay_ms, loss_percent, .. } => {
-                write!(f, "delay packets from {node} by {delay_ms} ms and drop {loss_percent} %")
+                write!(f, "delay packets from {node} by {delay_ms} ms{}", and_drop(*loss_percent))
             }
             Act::SlowLink { node, peers, delay_ms, loss_percent, .. } => {
-                write!(f, "delay packets from {node} to {} nodes by {delay_ms} ms and drop {loss_percent} %", peers.len())
+                write!(f, "delay packets from {node} to {} by {delay_ms} ms{}", names(peers), and_drop(*loss_percent))
             }
 
             Act::PowerOffHost { host, .. } => write!(f, "cut the power of {host}"),
@@ -52,10 +55,10 @@ impl fmt::Display for Act {
             Act::RemoveMember { node } => write!(f, "remove {node} from the etcd cluster"),
             Act::Rejoin { node } => write!(f, "add {node} to the etcd cluster again"),
             Act::CutPower { nodes } => {
-                write!(f, "power off {}", nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", "))
+                write!(f, "power off {}", names(nodes))
             }
             Act::CrashVolumes { nodes } => {
-                write!(f, "crash the volumes of {}", nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", "))
+                write!(f, "crash the volumes of {}", names(nodes))
             }
             Act::RemountVolumes { node } => write!(f, "mount the volume disk of {node} again, and start its kubelet"),
             Act::DeletePod { pod } => write!(f, "delete pod {}", pod.name),
@@ -92,5 +95,25 @@ impl fmt::Display for Act {
             Act::AwaitHealthy => f.write_str("wait until all members follow one leader"),
             Act::Rest { ms } => write!(f, "wait {ms} ms"),
         }
+    }
+}
+
+fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
+    nodes.into_iter().map(NodeName::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn and_drop(percent: u8) -> String {
+    if percent == 0 { String::new() } else { format!(" and drop {percent} %") }
+}
+
+fn describe_cut(node: &NodeName, rules: &[Rule]) -> String {
+    let peers: BTreeSet<&NodeName> = rules.iter().filter_map(|rule| rule.peer.as_ref()).collect();
+    let others = if peers.is_empty() { "its clients".to_owned() } else { names(peers) };
+    if rules.iter().all(|rule| rule.direction == Direction::In) {
+        format!("drop what {node} receives from {others}")
+    } else if rules.iter().all(|rule| rule.direction == Direction::Out) {
+        format!("drop what {node} sends to {others}")
+    } else {
+        format!("cut {node} off from {others}")
     }
 }

@@ -51,6 +51,7 @@ pub fn target_role(target: &FaultTarget) -> TargetRole {
         | FaultTarget::PodTakingWrites
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
+        | FaultTarget::Link(_)
         | FaultTarget::AllWorkers
         | FaultTarget::Host => TargetRole::Nothing,
     }
