@@ -329,7 +329,10 @@ pub fn return_to_original_namespace() -> std::io::Result<()> {
 }
 
 /// Runs `work` in the namespace that the process was started in. Sockets and processes created there stay in it.
-pub(crate) fn in_original_namespace<T>(work: impl FnOnce() -> T) -> std::io::Result<T> {
+///
+/// # Errors
+/// That namespace cannot be entered.
+pub fn in_original_namespace<T>(work: impl FnOnce() -> T) -> std::io::Result<T> {
     match ORIGINAL_NAMESPACE.get() {
         Some(original) => in_namespace(original, work),
         None => Ok(work()),
@@ -355,6 +358,14 @@ pub fn in_caller_network<T>(work: impl FnOnce() -> T) -> std::io::Result<T> {
         Some(path) => in_namespace_at(&path, work),
         None => in_original_namespace(work),
     }
+}
+
+/// Runs `work` in the network of the user's browser and SSH server. Unlike [`in_caller_network`], it also leaves that of `make shell`.
+///
+/// # Errors
+/// The error of `work`, or that network cannot be entered.
+pub fn in_desktop_network<T>(work: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
+    if std::env::var_os(CALLER_NETNS_VAR).is_some() { in_caller_network(work)? } else { for_downloads(work) }
 }
 
 /// Whether this process runs in the network namespace of the user's shell, so that the same addresses are reachable from there.

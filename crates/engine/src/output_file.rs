@@ -11,7 +11,7 @@ use std::path::Path;
 /// How much of a file is read to recognize it.
 const HEAD_BYTES: u64 = 16 << 10;
 
-/// Every page that we write includes `report.css`, which begins like this.
+/// Every page that we write includes `timeline.css`, which begins like this.
 const PAGE_STYLE: &str = ":root { color-scheme: light dark; --ink:";
 
 /// What a command writes.

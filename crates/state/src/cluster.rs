@@ -22,7 +22,7 @@ use std::{fs, io};
 use uuid::Uuid;
 
 pub(super) const METADATA: &str = "cluster.json";
-const PLAN: &str = "plan.json";
+pub(super) const PLAN: &str = "plan.json";
 const JOURNAL: &str = "journal.jsonl";
 
 /// The content of `cluster.json`.

@@ -12,6 +12,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+pub(super) const RECORDS: &str = "labs.json";
 const LOG: &str = "lab-log.json";
 /// The file in the state directory that has the results of deleted clusters.
 const RESULTS: &str = "lab-results.json";
@@ -39,7 +40,7 @@ struct ProgressFile<T> {
 /// # Errors
 /// [`StoreError::Damaged`] if the text does not hold a `T` or has a wrong checksum, [`StoreError::Newer`] if its format is too new.
 pub fn parse_progress<T: DeserializeOwned>(text: &str) -> Result<T, StoreError> {
-    Ok(parse_json::<ProgressFile<T>>(Path::new("labs.json"), text)?.kept)
+    Ok(parse_json::<ProgressFile<T>>(Path::new(RECORDS), text)?.kept)
 }
 
 /// The results of labs that have outlived their clusters.
@@ -72,13 +73,13 @@ pub fn edit_lab_results<T: Serialize + DeserializeOwned + Default>(
 impl ClusterDir {
     /// The lab records; `None` if no lab was ever started.
     pub fn load_labs<T: DeserializeOwned>(&self) -> Result<Option<T>, StoreError> {
-        Ok(read_json::<ProgressFile<T>>(&self.path().join("labs.json"))?.map(|file| file.kept))
+        Ok(read_json::<ProgressFile<T>>(&self.path().join(RECORDS))?.map(|file| file.kept))
     }
 
     /// Replaces the records of all labs.
     pub fn save_labs<T: Serialize>(&self, lock: &Lock, labs: &T) -> Result<(), StoreError> {
         self.check_lock(lock)?;
-        write_json(&self.path().join("labs.json"), &ProgressFile { format: FORMAT, kept: labs })
+        write_json(&self.path().join(RECORDS), &ProgressFile { format: FORMAT, kept: labs })
     }
 
     /// What has happened in the open lab; `None` if nothing is recorded.

@@ -21,6 +21,7 @@ pub mod shared;
 mod snapshots;
 mod ssh;
 mod staging;
+mod stamp;
 
 pub use cluster::{ClusterDir, Listed, default_parent, list, parse_plan, parse_spec};
 pub use failpoint::{Class, at as failpoint};
@@ -30,6 +31,7 @@ pub use portable::PortableFiles;
 pub use snapshots::parse_snapshot;
 pub use ssh::{SshKey, SshKeys};
 pub use staging::finish_removals;
+pub use stamp::Stamp;
 
 use files::FileError;
 use journal::JournalError;

@@ -69,7 +69,9 @@ fn state() -> State {
             ("kube-scheduler".to_owned(), holder("controller-1")),
         ]),
         held: BTreeMap::new(),
+        vacancy: None,
         open: vec![],
+        faults: vec![],
         shop: None,
         quorum: Some(Headline::new(Some(quorum), Signs { api_answers: true, runs_pods: true })),
         etcd_problems: vec![],
@@ -280,6 +282,22 @@ fn a_change_is_reported_once_and_only_if_the_old_state_is_known() {
     let lost = changes(&before, &silent(before.clone()));
     let back = changes(&silent(before.clone()), &before);
     insta::assert_snapshot!([moved, lost, back].map(|changes| changes.join("\n")).join("\n\n"));
+}
+
+#[test]
+fn only_a_higher_term_is_an_election() {
+    let mut vacant = state();
+    vacant.nodes[1].etcd = Reading::NoAnswer;
+    let vacant = vacant.after(&state());
+    let leader_in = |term| {
+        let mut back = State { at: at(2), ..state() };
+        if let Reading::Value(etcd) = &mut back.nodes[1].etcd {
+            etcd.term = term;
+        }
+        changes(&vacant, &back).remove(0)
+    };
+    assert_eq!(leader_in(8), "controller-1 was elected in term 8, after 2.0 s without a leader");
+    assert_eq!(leader_in(7), "controller-1 leads in term 7");
 }
 
 /// After a holder dies, the VIP or lease has no holder for some frames.

@@ -129,6 +129,10 @@ impl Host for LibvirtHost {
         })
     }
 
+    fn observe_domains(&self) -> Result<ObservedHost, HostError> {
+        self.call("observe", |conn| Ok(ObservedHost { domains: domains::observe(conn)?, ..ObservedHost::default() }))
+    }
+
     fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
         self.call("definitions", |conn| {
             let mut all = domains::definitions(conn, owner)?;

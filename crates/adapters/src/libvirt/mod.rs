@@ -87,6 +87,11 @@ pub trait Host: Networks + Volumes + Domains + Snapshots + Send + Sync {
     /// The [common errors](Host#errors). A resource that disappears during the call is left out.
     fn observe(&self) -> Result<ObservedHost, HostError>;
 
+    /// Like [`Host::observe`], but may leave out networks and pools. Their volumes take most of its time.
+    fn observe_domains(&self) -> Result<ObservedHost, HostError> {
+        self.observe()
+    }
+
     /// Returns libvirt's XML of all resources of the cluster, by kind and name (`domain lab-worker-0`). Passwords are omitted.
     ///
     /// # Errors

@@ -129,6 +129,15 @@ impl Observer {
         Ok((Power::of(&self.session.plan, &seen), seen))
     }
 
+    /// Only the state of the VMs, for a caller that asks often.
+    ///
+    /// # Errors
+    /// Those of [`Self::vms`].
+    pub async fn power(&self) -> Result<Power, OpError> {
+        let host = self.host()?;
+        Ok(Power::of(&self.session.plan, &blocking(move || host.observe_domains()).await?))
+    }
+
     /// Finds routes that send this computer's packets for the VMs elsewhere.
     pub async fn route_conflict(&self) -> Option<RouteConflict> {
         let Session { env, dir, plan, .. } = &self.session;

@@ -44,7 +44,7 @@ pub fn open_restore(history: &History) -> Option<OpenRestore> {
 }
 
 /// Time of the last restore of all VMs. A restore of etcd's data alone does not count.
-pub(crate) fn last_restore(history: &History) -> Option<Timestamp> {
+pub fn last_restore(history: &History) -> Option<Timestamp> {
     let mut last = None;
     let mut etcd_only = false;
     for record in &history.records {

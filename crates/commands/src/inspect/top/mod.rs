@@ -1,4 +1,4 @@
-//! Polls a cluster for `ktcw-vm top`. Every source has its own task, so that a dead VM does not delay the others.
+//! Polls a cluster for `top` and `ui`. Every source has its own task, so that one that hangs does not delay the others.
 
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -8,83 +8,97 @@ use ktcw_adapters::kube::ApiError;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::headline::{Headline, Signs};
-use ktcw_engine::observe::observer::{Observer, TIMEOUT};
-use ktcw_engine::records::lab::{LabRecords, ShopNews};
-use ktcw_model::cluster_time;
-use ktcw_model::host::DomainState;
+use ktcw_engine::observe::observer::{Observer, System, TIMEOUT};
+use ktcw_engine::records::lab::{Open, ShopNews, load_lab_records};
+use ktcw_fault::model::fault_log::Pending;
+use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::{NodeName, Role};
+use ktcw_state::Stamp;
 pub use state::{Etcd, Node, Reading, State, VmReading};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub mod state;
 
-/// SSH commands start processes on the VM, so they run only once in this many rounds.
-const ROUNDS_PER_SSH_POLL: u64 = 4;
-
-/// Which sources a poll of a node asks.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Depth {
-    /// Only its etcd member and its API server are asked.
-    ServersOnly,
-    /// It is also asked over SSH, and the API is asked about its Node.
-    Full,
-}
+/// How often a member is asked for its status.
+const ETCD_INTERVAL: Duration = Duration::from_millis(500);
+/// The same during a fault or an election, which takes about a second.
+const QUICK_ETCD_INTERVAL: Duration = Duration::from_millis(250);
+/// The list of members changes seldom, so it is read only this often.
+const MEMBER_LIST_INTERVAL: Duration = Duration::from_secs(2);
+const API_INTERVAL: Duration = Duration::from_secs(1);
+const LEASE_INTERVAL: Duration = Duration::from_secs(2);
+/// SSH commands start processes on the VM, so they run seldom.
+const SSH_INTERVAL: Duration = Duration::from_secs(4);
+/// How often libvirt is asked, in real time.
+const LIBVIRT_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the cluster's directory is looked at, in real time.
+const RECORDS_INTERVAL: Duration = Duration::from_millis(250);
+/// While a server is silent for longer, its last answer no longer counts. The poll goes on until [`TIMEOUT`].
+const OVERDUE: Duration = Duration::from_secs(3);
+/// The same for SSH, whose script needs seconds on a busy host.
+const SSH_OVERDUE: Duration = Duration::from_secs(6);
 
 /// Connections to all sources, and the last known state.
 pub struct Poller {
     plan: Arc<Plan>,
     observer: Observer,
     seen: Mutex<State>,
-    /// The latest answer of each etcd member. It counts only while `seen` has a value for that member.
-    members: Mutex<BTreeMap<NodeName, Answer>>,
+    /// The latest answer of each etcd member, and when its list of members was read. It counts only while `seen` has a value for it.
+    members: Mutex<BTreeMap<NodeName, (Answer, Instant)>>,
+    /// The stamp of the records that were read last, and the lab that they had.
+    records: Mutex<Option<(Stamp, Option<Open>)>>,
+    /// This ticks when a fault begins or ends, so that the slow sources need not wait for their turn.
+    fault_changes: watch::Sender<()>,
 }
 
-/// Starts a task for each node, one for libvirt and the cluster's directory, and one for the leases. Dropping the set ends them.
+/// What a task polls.
+#[derive(Clone, Copy)]
+enum Source {
+    /// These have the index of their node.
+    Etcd(usize),
+    ApiServer(usize),
+    Readiness(usize),
+    System(usize),
+    Leases,
+    Libvirt,
+    Records,
+}
+
+/// Starts a task for each source. Dropping the set ends them.
 pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    for index in 0..poller.plan.nodes.len() {
+    for source in poller.remote_sources().chain([Source::Libvirt, Source::Records]) {
         let poller = poller.clone();
         tasks.spawn(async move {
-            let Some(node) = poller.plan.nodes.get(index) else { return };
-            let mut tick = pace(POLL_INTERVAL);
-            for round in (0..ROUNDS_PER_SSH_POLL).cycle() {
-                tick.tick().await;
-                let depth = if round == 0 { Depth::Full } else { Depth::ServersOnly };
-                poller.poll_node(node, depth).await;
+            let mut fault_changes = poller.fault_changes.subscribe();
+            loop {
+                let began = Instant::now();
+                poller.poll(source).await;
+                let _ = cluster_time::timeout_at(began + poller.interval(source), fault_changes.changed()).await;
             }
         });
     }
-    let host_poller = poller.clone();
-    tasks.spawn(async move {
-        let mut tick = pace(Duration::from_secs(1));
-        loop {
-            tick.tick().await;
-            host_poller.poll_vms().await;
-            host_poller.read_faults_and_lab();
-        }
-    });
-    let lease_poller = poller.clone();
-    tasks.spawn(async move {
-        let mut tick = pace(POLL_INTERVAL * 2);
-        loop {
-            tick.tick().await;
-            lease_poller.poll_leases().await;
-        }
-    });
     tasks
 }
 
-fn pace(every: Duration) -> tokio::time::Interval {
-    let mut tick = cluster_time::interval(every);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    tick
+/// Waits for an answer, and calls `forget_last_answer` if that takes too long.
+async fn unless_overdue<T>(patience: Duration, asking: impl Future<Output = T>, forget_last_answer: impl FnOnce()) -> T {
+    let mut asking = std::pin::pin!(asking);
+    if let Ok(answer) = cluster_time::timeout(patience, &mut asking).await {
+        return answer;
+    }
+    forget_last_answer();
+    asking.await
+}
+
+/// Ignores poisoning, because a panic cannot leave the poller's data inconsistent.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Poller {
@@ -96,31 +110,31 @@ impl Poller {
         let observer = Observer::open(env)?;
         observer.host()?;
         let plan = observer.session.plan.clone();
-        let seen = State {
-            cluster: plan.cluster.to_string(),
-            quorum: None,
-            vip: plan.network.vip.to_string(),
-            at: Timestamp::now(),
-            nodes: plan.nodes.iter().map(unpolled_node).collect(),
-            leases: BTreeMap::new(),
-            held: BTreeMap::new(),
-            open: vec![],
-            shop: None,
-            etcd_problems: vec![],
-            events: VecDeque::new(),
-        };
-        Ok(Poller { plan, observer, seen: Mutex::new(seen), members: Mutex::default() })
+        Ok(Poller {
+            seen: Mutex::new(State::unpolled(&plan)),
+            plan,
+            observer,
+            members: Mutex::default(),
+            records: Mutex::default(),
+            fault_changes: watch::Sender::new(()),
+        })
+    }
+
+    /// Its connections, for a view that shows more than the [`State`].
+    pub fn observer(&self) -> &Observer {
+        &self.observer
     }
 
     /// A copy of the latest answers. The caller updates [`State::at`], and gets the events from [`State::after`].
     pub fn state(&self) -> State {
         let mut state = self.seen().clone();
-        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = locked(&self.members);
         let answers =
             |name: &NodeName| state.nodes.iter().any(|node| node.name == name.to_string() && node.etcd.value().is_some());
-        let etcd = self.observer.etcd_state(|name| members.get(name).filter(|_| answers(name)).cloned().map(Ok));
+        let etcd =
+            self.observer.etcd_state(|name| members.get(name).filter(|_| answers(name)).map(|(answer, _)| Ok(answer.clone())));
         state.etcd_problems = etcd.problems().iter().map(ToString::to_string).collect();
-        let api_answers = state.nodes.iter().any(|node| node.api.value().is_some_and(Result::is_ok));
+        let api_answers = state.api_answers();
         let runs_pods = self.plan.nodes.iter().zip(&state.nodes).any(|(node, shown)| node.has_kubelet() && shown.runs());
         let is_known = !state.nodes.iter().any(Node::awaits_first_poll);
         state.quorum = is_known.then(|| Headline::new(etcd.quorum(), Signs { api_answers, runs_pods }));
@@ -132,9 +146,8 @@ impl Poller {
         state
     }
 
-    /// Ignores poisoning, because a panic cannot leave the state inconsistent.
     fn seen(&self) -> MutexGuard<'_, State> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.seen)
     }
 
     fn change(&self, node: &NodePlan, change: impl FnOnce(&mut Node)) {
@@ -142,7 +155,7 @@ impl Poller {
         let mut seen = self.seen();
         if let Some(seen) = seen.nodes.iter_mut().find(|seen| seen.name == name) {
             // Ignore late answers of a VM that was stopped meanwhile.
-            if should_poll(seen) {
+            if !seen.is_known_not_to_run() {
                 change(seen);
             }
         }
@@ -152,53 +165,102 @@ impl Poller {
     pub async fn poll_all_once(&self) {
         self.poll_vms().await;
         self.read_faults_and_lab();
-        let nodes = join_all(self.plan.nodes.iter().map(|node| self.poll_node(node, Depth::Full)));
-        tokio::join!(nodes, self.poll_leases());
+        join_all(self.remote_sources().map(|source| self.poll(source))).await;
+    }
+
+    /// The sources inside the VMs.
+    fn remote_sources(&self) -> impl Iterator<Item = Source> {
+        let of_nodes = self.plan.nodes.iter().enumerate().flat_map(|(index, node)| {
+            [
+                (node.role == Role::Controller).then_some(Source::Etcd(index)),
+                node.control_plane.then_some(Source::ApiServer(index)),
+                node.has_kubelet().then_some(Source::Readiness(index)),
+                Some(Source::System(index)),
+            ]
+        });
+        of_nodes.flatten().chain([Source::Leases])
+    }
+
+    /// Asks one source, unless its VM is known not to run.
+    async fn poll(&self, source: Source) {
+        match source {
+            Source::Etcd(index) if let Some(node) = self.running(index) => self.poll_etcd(node).await,
+            Source::ApiServer(index) if let Some(node) = self.running(index) => self.poll_api_server(node).await,
+            Source::Readiness(index) if let Some(node) = self.running(index) => self.poll_readiness(node).await,
+            Source::System(index) if let Some(node) = self.running(index) => self.poll_system(node).await,
+            Source::Etcd(_) | Source::ApiServer(_) | Source::Readiness(_) | Source::System(_) => {}
+            Source::Leases => self.poll_leases().await,
+            Source::Libvirt => self.poll_vms().await,
+            Source::Records => self.read_faults_and_lab(),
+        }
+    }
+
+    fn interval(&self, source: Source) -> Duration {
+        match source {
+            Source::Etcd(_) if self.may_elect_soon() => QUICK_ETCD_INTERVAL,
+            Source::Etcd(_) => ETCD_INTERVAL,
+            Source::ApiServer(_) => API_INTERVAL,
+            Source::Readiness(_) | Source::System(_) => SSH_INTERVAL,
+            Source::Leases => LEASE_INTERVAL,
+            Source::Libvirt => cluster_time::from_host(LIBVIRT_INTERVAL),
+            Source::Records => cluster_time::from_host(RECORDS_INTERVAL),
+        }
+    }
+
+    fn may_elect_soon(&self) -> bool {
+        let seen = self.seen();
+        !seen.faults.is_empty() || seen.leader().is_none()
+    }
+
+    fn running(&self, index: usize) -> Option<&NodePlan> {
+        self.plan.nodes.get(index).filter(|_| self.seen().nodes.get(index).is_some_and(|seen| !seen.is_known_not_to_run()))
     }
 
     async fn poll_vms(&self) {
         // If libvirt hangs, the states are unknown.
-        let asked = cluster_time::timeout(Duration::from_secs(16), self.observer.vms()).await;
-        let power = asked.ok().and_then(Result::ok).map(|(power, _)| power);
+        let asked = cluster_time::timeout(Duration::from_secs(16), self.observer.power()).await;
+        let power = asked.ok().and_then(Result::ok);
         let mut seen = self.seen();
         for (node, shown) in self.plan.nodes.iter().zip(&mut seen.nodes) {
             shown.vm = match &power {
                 Some(power) => power.get(&node.name).map_or(VmReading::Missing, VmReading::State),
                 None => VmReading::NoAnswer,
             };
-            if !should_poll(shown) {
+            if shown.is_known_not_to_run() {
                 shown.clear_readings();
             }
         }
     }
 
-    /// Polls the sources of one node in parallel, unless its VM is known not to run. Each answer is stored as soon as it arrives.
-    async fn poll_node(&self, node: &NodePlan, depth: Depth) {
-        let name = node.name.to_string();
-        if !self.seen().nodes.iter().any(|seen| seen.name == name && should_poll(seen)) {
-            return;
-        }
-        if depth == Depth::Full {
-            tokio::join!(self.poll_etcd(node), self.poll_api_server(node), self.poll_readiness(node), self.poll_system(node));
-        } else {
-            tokio::join!(self.poll_etcd(node), self.poll_api_server(node));
-        }
-    }
-
     async fn poll_etcd(&self, node: &NodePlan) {
-        let Some(answer) = self.observer.etcd(node).await else { return };
-        let reading = answer.as_ref().map_or(Reading::NoAnswer, |answer| Reading::Value(member(&answer.status)));
-        if let Ok(answer) = answer {
-            self.members.lock().unwrap_or_else(PoisonError::into_inner).insert(node.name.clone(), answer);
+        let answer =
+            unless_overdue(OVERDUE, self.ask_etcd(node), || self.change(node, |seen| seen.etcd = Reading::NoAnswer)).await;
+        let reading = answer.as_ref().map_or(Reading::NoAnswer, |(answer, _)| Reading::Value(member(&answer.status)));
+        if let Some((answer, listed)) = answer {
+            let status = answer.status.clone();
+            let before = locked(&self.members).insert(node.name.clone(), (answer, listed));
+            if before.is_some_and(|(before, _)| is_term_behind(&before.status, &status)) {
+                return;
+            }
         }
         self.change(node, |seen| seen.etcd = reading);
     }
 
-    async fn poll_api_server(&self, node: &NodePlan) {
-        if !node.control_plane {
-            return;
+    /// Returns the member's answer, and when its list of members was read.
+    async fn ask_etcd(&self, node: &NodePlan) -> Option<(Answer, Instant)> {
+        let last = locked(&self.members).get(&node.name).filter(|(_, listed)| listed.elapsed() < MEMBER_LIST_INTERVAL).cloned();
+        match last {
+            Some((answer, listed)) => {
+                let status = self.observer.links().get(&node.name)?.status(TIMEOUT).await.ok()?;
+                Some((Answer { status, ..answer }, listed))
+            }
+            None => Some((self.observer.etcd(node).await?.ok()?, Instant::now())),
         }
-        let reading = match self.observer.api_server(node).await {
+    }
+
+    async fn poll_api_server(&self, node: &NodePlan) {
+        let asking = self.observer.api_server(node);
+        let reading = match unless_overdue(OVERDUE, asking, || self.change(node, |seen| seen.api = Reading::NoAnswer)).await {
             Ok(took) => Reading::Value(Ok(u64::try_from(took.as_millis()).unwrap_or(u64::MAX))),
             Err(ApiError::NoAnswer { .. }) => Reading::NoAnswer,
             Err(error) => Reading::Value(Err(error.to_string())),
@@ -207,15 +269,19 @@ impl Poller {
     }
 
     async fn poll_readiness(&self, node: &NodePlan) {
-        if !node.has_kubelet() {
-            return;
-        }
-        let reading = self.observer.is_ready(node).await.map_or(Reading::NoAnswer, Reading::Value);
-        self.change(node, |seen| seen.ready = reading);
+        let is_ready =
+            unless_overdue(OVERDUE, self.observer.is_ready(node), || self.change(node, |seen| seen.ready = Reading::NoAnswer))
+                .await;
+        self.change(node, |seen| seen.ready = is_ready.map_or(Reading::NoAnswer, Reading::Value));
     }
 
     async fn poll_system(&self, node: &NodePlan) {
-        let system = self.observer.system(node, TIMEOUT).await.ok();
+        let asking = self.observer.system(node, TIMEOUT);
+        let system = unless_overdue(SSH_OVERDUE, asking, || self.show_system(node, None)).await;
+        self.show_system(node, system.ok());
+    }
+
+    fn show_system(&self, node: &NodePlan, system: Option<System>) {
         self.change(node, |seen| {
             seen.holds_vip = system.as_ref().is_some_and(|system| system.holds_vip);
             seen.memory = system.as_ref().and_then(|system| system.memory);
@@ -224,46 +290,46 @@ impl Poller {
     }
 
     async fn poll_leases(&self) {
-        let holders = self.observer.lease_holders().await.into_iter();
+        let holders = unless_overdue(OVERDUE, self.observer.lease_holders(), || {
+            self.seen().leases.values_mut().for_each(|holder| *holder = None)
+        });
+        let holders = holders.await.into_iter();
         self.seen().leases = holders.map(|(lease, holder)| (lease, holder.filter(|holder| !holder.is_empty()))).collect();
     }
 
-    /// Reads active faults and the open lab. An unreadable file is tried again in the next round.
+    /// Shows the active faults and the open lab. Their records are read only if they have changed, or were unreadable.
     fn read_faults_and_lab(&self) {
-        let history = self.observer.session.dir.history().ok();
-        let faults = history.and_then(|history| ktcw_fault::journal::open(&history).ok()).unwrap_or_default();
-        let mut open: Vec<String> = faults
-            .iter()
-            .map(|fault| format!("{} {}", if fault.until.is_some() { "fault" } else { "drill" }, fault.drill))
-            .collect();
-        let lab_records: Option<LabRecords> = self.observer.session.dir.load_labs().ok().flatten();
-        let lab = lab_records.and_then(|lab_records| lab_records.open);
-        open.extend(lab.as_ref().map(|lab| lab.title().to_string()));
-        let shop = lab.and_then(|lab| ShopNews::line(&self.observer.session.dir, &lab, jiff::Timestamp::now()));
+        let dir = &self.observer.session.dir;
+        let stamp = dir.stamp();
+        let mut records = locked(&self.records);
+        if records.as_ref().is_none_or(|(known, _)| *known != stamp) {
+            let faults = dir.history().ok().and_then(|history| ktcw_fault::journal::open(&history).ok());
+            let lab = load_lab_records(dir).map(|lab_records| lab_records.open);
+            let is_complete = faults.is_some() && lab.is_ok();
+            let lab = lab.unwrap_or_default();
+            self.show_faults_and_lab(faults.unwrap_or_default(), lab.as_ref());
+            *records = is_complete.then_some((stamp, lab));
+        }
+        let lab = records.as_ref().and_then(|(_, lab)| lab.as_ref());
+        let shop = lab.and_then(|lab| ShopNews::line(dir, lab, Timestamp::now()));
+        self.seen().shop = shop;
+    }
+
+    fn show_faults_and_lab(&self, faults: Vec<Pending>, lab: Option<&Open>) {
+        let names =
+            faults.iter().map(|fault| format!("{} {}", if fault.until.is_some() { "fault" } else { "drill" }, fault.drill));
         let mut seen = self.seen();
-        seen.open = open;
-        seen.shop = shop;
+        seen.open = names.chain(lab.map(|lab| lab.title().to_string())).collect();
+        if seen.faults != faults {
+            seen.faults = faults;
+            self.fault_changes.send_replace(());
+        }
     }
 }
 
-fn unpolled_node(node: &NodePlan) -> Node {
-    Node {
-        name: node.name.to_string(),
-        member: node.role == Role::Controller,
-        control_plane: node.control_plane,
-        vm: VmReading::NotPolled,
-        units: Reading::NotPolled,
-        holds_vip: false,
-        memory: None,
-        etcd: Reading::NotPolled,
-        api: Reading::NotPolled,
-        ready: Reading::NotPolled,
-    }
-}
-
-/// Whether to poll a VM: not if it is off or paused, but if its state is unknown.
-fn should_poll(node: &Node) -> bool {
-    matches!(node.vm, VmReading::NoAnswer | VmReading::State(DomainState::Running | DomainState::Unknown))
+/// etcd reports the term of the last entry that it has applied. So for a moment, a new leader seems to lead in the term of the old one.
+fn is_term_behind(before: &Status, now: &Status) -> bool {
+    now.is_leader() && !before.is_leader() && now.term == before.term
 }
 
 fn member(status: &Status) -> Etcd {
@@ -276,5 +342,20 @@ fn member(status: &Status) -> Etcd {
         index: status.index,
         db_bytes: status.db_bytes,
         errors: status.errors.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_adapters::etcd::state::samples::Answers;
+
+    #[test]
+    fn a_new_leader_is_shown_only_with_its_new_term() {
+        let mut statuses = Answers::healthy(3).0.into_iter().filter_map(|(_, answer)| Some(answer.ok()?.status));
+        let follower = statuses.find(|status| !status.is_leader()).expect("a follower");
+        let elected = Status { leader: follower.id, ..follower.clone() };
+        assert!(is_term_behind(&follower, &elected) && !is_term_behind(&elected, &elected));
+        assert!(!is_term_behind(&follower, &Status { term: follower.term + 1, ..elected }));
     }
 }

@@ -6,7 +6,11 @@ use ktcw_adapters::kube::objects::vip_holder;
 use ktcw_engine::observe::headline::Headline;
 use ktcw_engine::observe::node_memory::Memory;
 use ktcw_engine::power::state::word;
+use ktcw_fault::model::fault_log::Pending;
+use ktcw_model::cluster_time;
 use ktcw_model::host::DomainState;
+use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::spec::Role;
 use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -34,8 +38,14 @@ pub struct State {
     /// The last known holders of the leases and the VIP, because they have no holder for some time after one dies.
     #[serde(skip)]
     pub held: BTreeMap<String, String>,
+    /// The time without a leader, while it lasts.
+    #[serde(skip)]
+    pub vacancy: Option<Vacancy>,
     /// The active faults of drills, and the open lab.
     pub open: Vec<String>,
+    /// The records of those faults.
+    #[serde(skip)]
+    pub faults: Vec<Pending>,
     /// How the shop of the open lab is doing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shop: Option<String>,
@@ -43,6 +53,14 @@ pub struct State {
     pub etcd_problems: Vec<String>,
     /// The last 100 changes, each with the time at which it was noticed, the oldest first.
     pub events: VecDeque<(Timestamp, String)>,
+}
+
+/// A time in which no member says that it leads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Vacancy {
+    since: Timestamp,
+    /// The term of the last leader.
+    term: u64,
 }
 
 /// The answer of a source, if any.
@@ -164,7 +182,34 @@ pub struct Etcd {
     pub errors: Vec<String>,
 }
 
+impl Etcd {
+    /// Its errors, without the one that only says that it has no leader.
+    pub fn alarms(&self) -> impl Iterator<Item = &String> {
+        self.errors.iter().filter(|error| !error.ends_with("no leader"))
+    }
+}
+
 impl Node {
+    fn unpolled(node: &NodePlan) -> Node {
+        Node {
+            name: node.name.to_string(),
+            member: node.role == Role::Controller,
+            control_plane: node.control_plane,
+            vm: VmReading::NotPolled,
+            units: Reading::NotPolled,
+            holds_vip: false,
+            memory: None,
+            etcd: Reading::NotPolled,
+            api: Reading::NotPolled,
+            ready: Reading::NotPolled,
+        }
+    }
+
+    /// The term of its etcd member, or 0 without an answer.
+    pub fn term(&self) -> u64 {
+        self.etcd.value().map_or(0, |etcd| etcd.term)
+    }
+
     /// Whether its etcd member and its API server may run, and have not been asked yet.
     pub(super) fn awaits_first_poll(&self) -> bool {
         let is_unasked =
@@ -175,6 +220,14 @@ impl Node {
     /// Whether libvirt reports its VM as running. `false` if the state is unknown.
     pub fn runs(&self) -> bool {
         self.vm == VmReading::State(DomainState::Running)
+    }
+
+    /// Whether libvirt reports its VM as off, paused or missing. `false` if the state is unknown.
+    pub fn is_known_not_to_run(&self) -> bool {
+        !matches!(
+            self.vm,
+            VmReading::NotPolled | VmReading::NoAnswer | VmReading::State(DomainState::Running | DomainState::Unknown)
+        )
     }
 
     /// Clears everything that is unknown while the VM does not run.
@@ -233,7 +286,7 @@ impl Node {
 }
 
 /// What an etcd member does in its cluster, as far as is known.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberRole {
     /// It has not been asked.
     NotPolled,
@@ -252,13 +305,38 @@ pub enum MemberRole {
 }
 
 impl State {
+    /// The state before any source has answered.
+    pub fn unpolled(plan: &Plan) -> State {
+        State {
+            cluster: plan.cluster.to_string(),
+            quorum: None,
+            vip: plan.network.vip.to_string(),
+            at: Timestamp::now(),
+            nodes: plan.nodes.iter().map(Node::unpolled).collect(),
+            leases: BTreeMap::new(),
+            held: BTreeMap::new(),
+            vacancy: None,
+            open: vec![],
+            faults: vec![],
+            shop: None,
+            etcd_problems: vec![],
+            events: VecDeque::new(),
+        }
+    }
+
+    /// Whether any API server is ready.
+    pub fn api_answers(&self) -> bool {
+        self.nodes.iter().any(|node| node.api.value().is_some_and(Result::is_ok))
+    }
+
     /// The number of Raft entries by which a member lags behind the most advanced one.
     pub fn lag(&self, node: &Node) -> Option<u64> {
         let furthest = self.nodes.iter().filter_map(Node::our_etcd).map(|etcd| etcd.index).max()?;
         Some(furthest.saturating_sub(node.our_etcd()?.index))
     }
 
-    pub(crate) fn leader(&self) -> Option<&Node> {
+    /// The member that leads in the highest term.
+    pub fn leader(&self) -> Option<&Node> {
         current_leader(self.nodes.iter().filter_map(|node| Some((node, node.our_etcd().filter(|etcd| etcd.leads)?.term))))
     }
 
@@ -288,6 +366,8 @@ impl State {
     /// Continues the event list of `before` with the changes since then.
     pub fn after(mut self, before: &State) -> State {
         self.held = before.last_holders();
+        let begun = before.leader().map(|old| Vacancy { since: self.at, term: old.term() });
+        self.vacancy = begun.or(before.vacancy).filter(|_| self.leader().is_none());
         self.events = before.events.clone();
         for change in changes(before, &self) {
             self.events.push_back((self.at, change));
@@ -309,8 +389,8 @@ pub fn changes(before: &State, now: &State) -> Vec<String> {
     let last = before.last_holders();
     for (what, new) in now.holders() {
         match last.get(what) {
-            Some(old) if old != new && what == ADDRESS => lines.push(format!("{ADDRESS} is on {new}, previously on {old}")),
-            Some(old) if old != new => lines.push(format!("{what}: {new} leads, previously {old}")),
+            Some(old) if old != new && what == ADDRESS => lines.push(format!("{ADDRESS} has moved from {old} to {new}")),
+            Some(old) if old != new => lines.push(format!("the active {what} is now on {new}")),
             _ => {}
         }
     }
@@ -319,19 +399,23 @@ pub fn changes(before: &State, now: &State) -> Vec<String> {
     lines
 }
 
-fn leader_change(before: &State, now: &State) -> Option<String> {
-    let term = |node: &Node| node.etcd.value().map_or(0, |etcd| etcd.term);
-    let was_polled = before.nodes.iter().any(|node| node.etcd != Reading::NotPolled);
-    match (before.leader(), now.leader()) {
-        (Some(old), Some(new)) if old.name != new.name => {
-            Some(format!("etcd: {} leads in term {}, previously {}", new.name, term(new), old.name))
+/// Describes a change of the leader. Only a higher term proves an election. A leader may also have been silent for a while, or have come back with a snapshot.
+pub fn leader_change(before: &State, now: &State) -> Option<String> {
+    let Some(new) = now.leader() else {
+        return before.leader().map(|old| format!("etcd has lost its leader {}", old.name));
+    };
+    let name = &new.name;
+    let term = new.term();
+    match (before.leader(), before.vacancy) {
+        (Some(old), _) if old.name == *name && old.term() == term => None,
+        (Some(old), _) if old.name == *name && old.term() < term => Some(format!("{name} was elected again, in term {term}")),
+        (Some(old), _) if old.term() < term => Some(format!("{name} was elected in term {term}, in place of {}", old.name)),
+        (None, Some(vacancy)) if vacancy.term < term => {
+            let took = cluster_time::from_host(now.at.duration_since(vacancy.since).unsigned_abs());
+            Some(format!("{name} was elected in term {term}, after {:.1} s without a leader", took.as_secs_f64()))
         }
-        (Some(old), Some(new)) if term(old) != term(new) => {
-            Some(format!("etcd: {} leads again, in term {}", new.name, term(new)))
-        }
-        (Some(old), None) => Some(format!("etcd: no leader (previously {})", old.name)),
-        (None, Some(new)) if was_polled => Some(format!("etcd: {} leads in term {}", new.name, term(new))),
-        _ => None,
+        (None, None) if before.nodes.iter().all(|node| node.etcd == Reading::NotPolled) => None,
+        _ => Some(format!("{name} leads in term {term}")),
     }
 }
 
@@ -349,34 +433,41 @@ fn node_changes(before: &Node, now: &Node) -> Vec<String> {
     let mut lines = Vec::new();
     let name = &now.name;
     if before.vm != now.vm && before.vm != VmReading::NotPolled {
-        lines.push(format!("{name}: the VM is {}, previously {}", now.vm, before.vm));
+        lines.push(match now.vm {
+            VmReading::NoAnswer => format!("libvirt does not say whether {name} runs"),
+            vm => format!("{name} is {vm}"),
+        });
     }
     match (&before.etcd, &now.etcd) {
-        (Reading::Value(_), Reading::NoAnswer) => lines.push(format!("{name}: etcd does not answer")),
-        (Reading::NoAnswer, Reading::Value(_)) => lines.push(format!("{name}: etcd answers again")),
+        (Reading::Value(_), Reading::NoAnswer) => lines.push(format!("etcd on {name} does not answer")),
+        (Reading::NoAnswer, Reading::Value(_)) => lines.push(format!("etcd on {name} answers again")),
         (Reading::Value(before), Reading::Value(now)) => {
+            lines.extend((before.follows && !now.follows).then(|| format!("etcd on {name} knows no leader")));
             lines.extend(
-                now.errors.iter().filter(|error| !before.errors.contains(error)).map(|error| format!("{name}: etcd: {error}")),
+                now.alarms()
+                    .filter(|error| !before.errors.contains(error))
+                    .map(|error| format!("etcd on {name} reports {error}")),
             );
         }
         _ => {}
     }
     match (is_api_ready(before), is_api_ready(now)) {
-        (Some(true), Some(false)) => lines.push(format!("{name}: the API server is not ready")),
-        (Some(false), Some(true)) => lines.push(format!("{name}: the API server is ready")),
+        (Some(true), Some(false)) => lines.push(format!("the API server on {name} is not ready")),
+        (Some(false), Some(true)) => lines.push(format!("the API server on {name} is ready")),
         _ => {}
     }
     if let (Some(was), Some(is)) = (before.ready.value(), now.ready.value())
         && was != is
     {
-        lines.push(format!("{name}: the node is {}Ready", if *is { "" } else { "not " }));
+        lines.push(format!("{name} is {}Ready", if *is { "" } else { "not " }));
     }
     if let (Some(before), Some(now)) = (before.units.value(), now.units.value()) {
         for (unit, state) in now {
             if let Some(old) = before.get(unit)
                 && old != state
             {
-                lines.push(format!("{name}: {unit} is {state}, previously {old}"));
+                let verb = if state == "failed" { "has" } else { "is" };
+                lines.push(format!("{} on {name} {verb} {state}", unit.trim_end_matches(".service")));
             }
         }
     }

@@ -64,8 +64,8 @@ fn is_file(run: &str) -> bool {
     Path::new(run).is_file() || run.contains('/') || run.ends_with(".json")
 }
 
-/// The names of the saved runs, the oldest first.
-fn runs(reports: &Path) -> Vec<String> {
+/// The names of the saved runs in a cluster's directory of reports, the oldest first.
+pub fn runs(reports: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(reports).into_iter().flatten().flatten();
     let mut all: Vec<(std::time::SystemTime, String)> = entries
         .filter_map(|entry| {
