@@ -107,6 +107,11 @@ test: ## run the quick tests, which need no VM image
 test-clients: ## test the ready-made clients against their real servers (only one: ARGS="-k kafka")
 	@$(if $(ARGS),tests/clients/run.sh $(ARGS),setup/e2e.sh run --part clients --since now)
 
+.PHONY: test-page
+test-page: ## test the page of ui in Chromium, on simulated clusters (pictures: KTCW_SCREENSHOTS=DIR)
+	@setup/install.sh build browser
+	cargo test --locked --workspace --test page
+
 .PHONY: e2e
 e2e: ## test an emulated cluster, KVM, and drills on etcd processes
 	@setup/install.sh build run test $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
@@ -155,11 +160,13 @@ lint: ## check formatting, layers, lints and licences
 	cargo fmt --all --check
 	setup/layers.sh
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	cargo clippy --locked --workspace --test drills_native -- -D warnings # `--all-targets` leaves it out, as `cargo test` does
+	cargo clippy --locked --workspace --test drills_native --test page -- -D warnings # `--all-targets` leaves them out, as `cargo test` does
 	@setup/go.sh fmt
 	shellcheck -x $(scripts)
 	"$$(setup/tool.sh ruff)" check --quiet --no-cache --target-version py313 $(python_sources) $(python_tests)
 	"$$(setup/tool.sh mypy)" --strict --no-error-summary --cache-dir $(target)/mypy --python-version 3.13 $(python_sources)
+	"$$(setup/tool.sh tsc)" --project crates/ui/page
+	eslint=$$(setup/tool.sh eslint) && NODE_PATH="$${eslint%/bin/*}/node_modules" "$$eslint" --config setup/eslint.config.cjs crates/ui/page tests/page
 	"$$(setup/tool.sh actionlint)" .github/workflows/*.yml
 	"$$(setup/tool.sh cargo-deny)" --locked --log-level error check --hide-inclusion-graph licenses bans sources
 
@@ -183,7 +190,8 @@ docs: ## build the documentation in target/docs
 	"$$(command -v mdbook || setup/tool.sh mdbook)" build docs
 
 .PHONY: pictures
-pictures: build ## update the pictures in docs/ (needs a running cluster and tmux)
+pictures: build ## update the pictures in docs/ (needs a running cluster with 3 + 2 nodes)
+	@setup/install.sh browser pictures
 	@setup/pictures.sh
 
 ##@ Housekeeping

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Usage: setup/pictures.sh
-# Creates the pictures of the documentation. Needs tmux and a running cluster with three controllers and two workers.
+# Creates the pictures of the documentation. Needs a running cluster with three controllers and two workers.
 #
+#   docs/pictures/ui.webp     an election on the page
 #   docs/pictures/top.svg     the live view during drill leader-kill
 #   docs/pictures/drill.svg   the timeline in the report of that drill
 #   docs/pictures/tour.svg    a step of the tour
@@ -12,7 +13,6 @@ set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 cd "$root"
 
-command -v tmux >/dev/null || die "$EX_HOST" "tmux is not installed"
 pictures=docs/pictures
 columns=100
 work=$(mktemp -d)
@@ -94,6 +94,11 @@ to_svg() {
 }
 
 mkdir -p "$pictures"
+
+say "an election on the page"
+tests/page/node.sh election.mjs "$work" >"$work/frames"
+mapfile -t frames <"$work/frames"
+img2webp -loop 0 -min_size "${frames[@]}" -o "$pictures/ui.webp"
 
 say "the live view, during drill leader-kill"
 start 22 bin/ktcw-vm top

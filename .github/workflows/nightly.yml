@@ -32,6 +32,7 @@ jobs:
           - hosts
           - release
           - default-cluster
+          - page
           - cheats
           - killed-drills
           - interruptions

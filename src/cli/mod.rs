@@ -130,7 +130,7 @@ fn may_change_state(verb: &Verb) -> bool {
         }
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
-        Verb::Setup(_) | Verb::Etcd(_) | Verb::Trace(_) => false,
+        Verb::Setup(_) | Verb::Etcd(_) | Verb::Trace(_) | Verb::Ui(_) => false,
         // No wildcard: a new command must not leave outdated copies on the hosts by default.
         Verb::Up(_) | Verb::Host(_) | Verb::Adopt(_) | Verb::Fork(_) | Verb::Run(_) | Verb::Image(_) | Verb::Addon(_) => false,
         Verb::Plan(_) | Verb::Verify { .. } | Verb::Status(_) | Verb::Top(_) | Verb::List(_) | Verb::Versions => false,
@@ -244,6 +244,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Drill(args) => practice::drill::run(global, &args.command).await,
         Verb::Fault(command) => practice::fault::run(global, command).await,
         Verb::Top(args) => inspect::top::run(global, args).await,
+        Verb::Ui(args) => Box::pin(inspect::ui::run(global, args)).await,
         Verb::Tour(args) => practice::tour::run(global, args).await,
         Verb::Lab(args) => practice::lab::run(global, args).await,
         Verb::Addon(command) => cluster::addon::run(global, command).await,

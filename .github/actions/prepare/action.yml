@@ -1,5 +1,5 @@
 name: Prepare the runner
-description: Frees disk space, installs Go and Rust, and chooses a Debian mirror.
+description: Frees disk space, installs Go, Rust and Node.js, and chooses a Debian mirror.
 runs:
   using: composite
   steps:
@@ -11,6 +11,9 @@ runs:
         go-version: "1.27"
         check-latest: true
         cache-dependency-path: images/*/go.sum
+    - uses: actions/setup-node@v6
+      with:
+        node-version: "26"
     - run: rustup default 1.100 && rustup component add clippy rustfmt
       shell: bash
     # Ubuntu has no Debian mirror configured, and a pull request from a fork gets no repository variables. debootstrap knows Debian's default.

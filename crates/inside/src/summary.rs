@@ -81,7 +81,7 @@ fn of_pod(write: &Write, pod: &Pod) -> Option<String> {
     })
 }
 
-fn pod_state(pod: &Pod) -> String {
+pub(crate) fn pod_state(pod: &Pod) -> String {
     let status = pod.status.as_ref();
     if pod_condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False") {
         return "without a node".to_owned();

@@ -2,7 +2,7 @@
 
 use crate::diff::{self, FieldChange};
 use crate::key::ObjectName;
-use crate::object::Object;
+use crate::object::{Object, Typed};
 use crate::value::Content;
 use ktcw_model::sanitize::one_line;
 use serde::Serialize;
@@ -83,6 +83,17 @@ impl Write {
     pub(crate) fn is_deletion(&self) -> bool {
         let marks = ["deletionTimestamp", "deletionGracePeriodSeconds"];
         self.operation == Operation::Deleted || marks.iter().any(|mark| self.changes(&["metadata", mark]))
+    }
+
+    /// The type of the Event that is written, such as `Warning`. Returns `None` for any other object.
+    pub(crate) fn event_type(&self) -> Option<&str> {
+        let Typed::Event(event) = &self.object()?.typed else { return None };
+        Some(event.type_.as_deref().unwrap_or_default())
+    }
+
+    /// A normal Event only repeats what the writes show, and a changed one repeats itself.
+    pub(crate) fn is_news(&self) -> bool {
+        self.event_type().is_none_or(|kind| kind == "Warning" && self.operation == Operation::Created)
     }
 
     /// Names the object for people, as in `Pod web-0` or `Pod kube-system/coredns-1`. Any other key stands for itself.

@@ -64,8 +64,12 @@ pub fn outage(time: Duration) -> String {
 /// Writes the page into the cluster's reports, and returns its path.
 pub(crate) fn write(session: &Session, open: &Open<Lab>, result: &Done) -> Result<PathBuf, OpError> {
     let page = render(&session.plan, open, result, &Logbook::load(&session.dir)?)?;
-    let name = format!("lab-{}-{}.html", open.lab.name, open.begun.strftime("%Y%m%d-%H%M%S"));
-    Ok(session.dir.save_report(&name, page.as_bytes())?)
+    Ok(session.dir.save_report(&file_name(open), page.as_bytes())?)
+}
+
+/// The name of the page among the cluster's reports. It has the lab's name, so a blind incident must not show it.
+pub fn file_name(open: &Open<Lab>) -> String {
+    format!("lab-{}-{}.html", open.lab.name, open.begun.strftime("%Y%m%d-%H%M%S"))
 }
 
 fn render(plan: &Plan, open: &Open<Lab>, result: &Done, log: &Logbook) -> Result<String, OpError> {

@@ -14,6 +14,7 @@
 
 pub mod attendant;
 pub mod board;
+pub mod briefing;
 pub mod catalogue;
 mod changes;
 pub mod check;

@@ -8,7 +8,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Create and change a cluster",
         &["up", "plan", "down", "start", "stop", "pause", "resume", "node", "upgrade", "versions", "certs", "addon"],
     ),
-    ("Inspect a cluster", &["status", "top", "verify", "doctor", "logs", "etcd", "trace", "list", "support"]),
+    ("Inspect a cluster", &["status", "ui", "top", "verify", "doctor", "logs", "etcd", "trace", "list", "support"]),
     ("Work with a cluster", &["kubectl", "etcdctl", "kubeconfig", "ssh", "console", "open", "proxy", "image"]),
     ("Save, restore and copy a cluster", &["snapshot", "fork", "run"]),
     ("Practise failures", &["drill", "fault", "lab", "tour"]),

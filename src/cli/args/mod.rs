@@ -144,6 +144,8 @@ pub(crate) enum Verb {
     Status(Output),
     /// Show a live view of the cluster (press q to quit)
     Top(Top),
+    /// Watch the cluster in a browser, and break it with clicks
+    Ui(Ui),
     /// Read what etcd stores, decoded
     #[command(subcommand)]
     Etcd(EtcdCommand),

@@ -329,6 +329,17 @@ pub(crate) struct Top {
 }
 
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "From another computer, forward the port first:\n  ssh -L 7420:127.0.0.1:7420 HOST")]
+pub(crate) struct Ui {
+    /// Port on 127.0.0.1; 0 takes any free one [default: the first free one from 7420]
+    #[arg(long, value_name = "PORT")]
+    pub port: Option<u16>,
+    /// Only print the address
+    #[arg(long)]
+    pub no_browser: bool,
+}
+
+#[derive(Debug, Clone, Args)]
 pub(crate) struct Tour {
     /// List the steps
     #[arg(long, conflicts_with = "step")]

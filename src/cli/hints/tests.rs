@@ -173,6 +173,19 @@ fn suggestions_of_labs() -> Vec<(String, String)> {
 }
 
 #[test]
+fn the_command_line_accepts_every_command_that_the_page_offers() {
+    let commands = ktcw_ui::samples::offered_commands();
+    assert!(commands.len() > 200, "{}", commands.len());
+    for command in commands {
+        assert_eq!(
+            <Cli as clap::Parser>::try_parse_from(command.split(' ')).err().map(|error| error.to_string()),
+            None,
+            "{command}"
+        );
+    }
+}
+
+#[test]
 fn every_suggested_command_runs_as_printed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files =

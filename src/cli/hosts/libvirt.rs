@@ -50,13 +50,13 @@ pub(crate) fn needs_root(cli: &Cli) -> bool {
             LibvirtCommand::Start => libvirt.exists() || !system_libvirt_is_usable(),
             LibvirtCommand::Stop | LibvirtCommand::Exec { .. } => libvirt.exists() && !is_inside(),
         },
-        verb => (may_download(verb) && libvirt.is_typed_inside()) || must_enter(cli, &libvirt),
+        verb => (needs_outer_network(verb) && libvirt.is_typed_inside()) || must_enter(cli, &libvirt),
     }
 }
 
-/// Whether a command may fetch sources, packages, charts or drivers.
-fn may_download(verb: &Verb) -> bool {
-    matches!(verb, Verb::Up(_) | Verb::Upgrade(_) | Verb::Node(_) | Verb::Image(_) | Verb::Drill(_))
+/// Whether a command may fetch sources, packages, charts or drivers, or serves the user's browser.
+fn needs_outer_network(verb: &Verb) -> bool {
+    matches!(verb, Verb::Ui(_) | Verb::Up(_) | Verb::Upgrade(_) | Verb::Node(_) | Verb::Image(_) | Verb::Drill(_))
         || matches!(verb, Verb::Snapshot(args) if matches!(args.command, SnapshotCommand::Import(_)))
 }
 

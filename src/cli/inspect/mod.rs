@@ -8,4 +8,5 @@ pub(crate) mod status;
 pub(crate) mod support;
 pub(crate) mod top;
 pub(crate) mod trace;
+pub(crate) mod ui;
 pub(crate) mod verify;

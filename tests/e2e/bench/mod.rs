@@ -8,6 +8,7 @@ pub(crate) mod crashes;
 pub(crate) mod emulation;
 pub(crate) mod from_memory;
 pub(crate) mod hosts;
+pub(crate) mod page;
 pub(crate) mod soak;
 pub(crate) mod upgrade;
 pub(crate) mod workloads;

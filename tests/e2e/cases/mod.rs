@@ -39,6 +39,7 @@ pub(crate) mod network;
 pub(crate) mod new_workloads;
 pub(crate) mod nodes;
 pub(crate) mod outages;
+pub(crate) mod page;
 pub(crate) mod places;
 pub(crate) mod pod_specs;
 pub(crate) mod pods;

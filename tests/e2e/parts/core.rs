@@ -5,7 +5,7 @@ use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_B
 use crate::cases::{
     addons, bad_input, certificates, continuous_backups, crashes, creation, disks, drills, edits, exported_image, faults, forks,
     generated, growth, host_paths, hosts, images, kept_connections, killed_drills, kubeadm, labs, lost_volumes, make_up,
-    new_workloads, pods, ports, power, power_cuts, quorum, recovery, recovery_point, repairs, scripts, secrets, services,
+    new_workloads, page, pods, ports, power, power_cuts, quorum, recovery, recovery_point, repairs, scripts, secrets, services,
     settings, snapshots, software, stored_objects, tools, traces, upgrades, users_work, verdicts,
 };
 use crate::support::drill_runs::kind_of;
@@ -97,6 +97,7 @@ fn commands() -> Vec<Test> {
         on(PAIR, 2.0, snapshots::up_restores_the_golden_snapshot_after_down),
         on(PAIR, 5.5, recovery::a_snapshot_of_etcd_is_restored_into_members_without_data),
         on(PAIR, 4.0, pods::a_worker_stops_after_its_pods).proves(&["stop", "start"]),
+        on(PAIR, 4.0, page::the_page_follows_a_terminal).needs(page::BROWSER).proves(&["ui"]),
         on(PAIR, 6.0, forks::a_fork_continues_from_memory_with_its_own_identities).proves(&["snapshot fork", "open"]),
         on(PAIR, 4.5, forks::a_paused_fork_has_the_data_of_its_snapshot).proves(&["fork"]),
         on(PAIR, 4.5, forks::run_gives_a_command_its_own_cluster_and_deletes_it).proves(&["run"]),

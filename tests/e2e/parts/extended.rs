@@ -9,8 +9,8 @@ use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HO
 use crate::cases::{
     application, applications, backups, charts, clients, conformance, crashes, creation, data, desktop, disks, docs, drills,
     etcd_verdicts, faults, forks, generated, growth, hosts, images, kvm, labs, lost_volumes, memory_images, network, nodes,
-    outages, places, pod_specs, pods, ports, power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups,
-    sizes, snapshots, software, tools, upgrades, verdicts, workloads,
+    outages, page, places, pod_specs, pods, ports, power, recovery, repairs, rotations, scripts, searches, secrets, settings,
+    setups, sizes, snapshots, software, tools, upgrades, verdicts, workloads,
 };
 use crate::support::rig::Rig;
 use ktcw_runner::{Part, Shape, Test, Tier};
@@ -33,6 +33,7 @@ const POSTGRESQL: &str = "setup/container-images.sh examples/postgresql";
 pub(super) fn parts() -> Vec<Part> {
     let extended = [
         ("default-cluster", default_cluster()),
+        ("page", clicks()),
         ("cheats", ktcw_lab::catalogue::labs(None).expect("valid labs").into_iter().map(lab_with_cheats).collect()),
         ("killed-drills", killed_drills()),
         ("interruptions", interruptions()),
@@ -70,6 +71,17 @@ pub(super) fn parts() -> Vec<Part> {
     ];
     let extended = extended.map(|(name, tests)| Part { name, tier: Tier::Extended, tests });
     extended.into_iter().chain(benchmarks.map(|(name, tests)| Part { name, tier: Tier::Benchmark, tests })).collect()
+}
+
+fn clicks() -> Vec<Test> {
+    let tests = [
+        on(PAIR, 12.0, page::a_killed_server_leaves_no_fault_beyond_its_time_limit),
+        on(DEFAULT, 5.0, page::clicks_cause_elections_a_partition_and_a_lost_quorum),
+        on(DEFAULT, 20.0, page::clicks_power_off_a_worker_and_rewind),
+        on(DEFAULT, 10.0, page::clicks_cut_a_link_and_run_a_drill),
+        on(DEFAULT, 20.0, page::clicks_play_a_blind_incident),
+    ];
+    tests.map(|test| test.needs(page::BROWSER)).into()
 }
 
 fn desktop() -> Vec<Test> {
@@ -322,7 +334,7 @@ fn upgrades() -> Vec<Test> {
 fn more_hosts() -> Vec<Test> {
     vec![
         alone(45.0, hosts::a_cluster_is_spread_over_hosts_that_can_be_unplugged_and_drained),
-        alone(75.0, hosts::a_power_cut_of_a_host_costs_no_more_than_that_of_the_leader),
+        alone(125.0, hosts::a_power_cut_of_a_host_costs_no_more_than_that_of_the_leader),
         alone(10.0, hosts::obstacles_on_a_host_are_named_and_can_be_overcome),
         alone(15.0, hosts::an_encrypted_cluster_fits_a_small_mtu),
         alone(15.0, hosts::whole_clusters_go_to_the_host_with_the_most_room),
@@ -350,6 +362,7 @@ fn benchmarks() -> Vec<Test> {
     vec![
         alone(55.0, bench::up_plan_and_verify_meet_their_targets),
         on(PAIR, 30.0, bench::crashes::rounds_of_crashes_give_six_times_as_many_cuts_as_power_off).needs(&[REDIS]),
+        alone(75.0, bench::page::the_page_is_prompt_and_light).needs(page::BROWSER),
         alone(15.0, bench::emulation::an_idle_cluster_takes_a_quarter_of_a_core),
         alone(50.0, bench::from_memory::a_cold_up_and_a_fork),
         alone(35.0, bench::from_memory::ten_clusters),

@@ -86,6 +86,11 @@ impl<'a> Member<'a> {
         Ok(self.range(&format!("{directory}/"), GetOptions::new().with_prefix()).await?.take_kvs())
     }
 
+    /// All keys, without their values.
+    pub(crate) async fn keys(&self) -> Result<Vec<KeyValue>, EtcdError> {
+        Ok(self.range("", GetOptions::new().with_all_keys().with_keys_only()).await?.take_kvs())
+    }
+
     /// Starts a watch that reports the previous values too.
     async fn watch(&self, key: &str, options: WatchOptions) -> Result<WatchStream, EtcdError> {
         let options = Some(options.with_prev_key());

@@ -17,7 +17,6 @@ pub use crate::write::Operation;
 pub use chain::Standstill;
 
 use crate::key;
-use crate::object::Typed;
 use crate::store::Member;
 use crate::store::decoder::Decoder;
 use crate::store::feed::{self, Item};
@@ -74,6 +73,22 @@ pub struct Row {
     pub change: String,
     /// Whether the command has caused it.
     pub is_caused: bool,
+}
+
+impl Row {
+    /// The row of a write that no traced command has caused. It has no time yet.
+    pub(crate) fn of(write: &Write, writer: Writer) -> Row {
+        Row {
+            seconds: 0.0,
+            revision: write.revision,
+            key: write.key.clone(),
+            operation: write.operation,
+            writer,
+            object: write.label(),
+            change: summarize(write),
+            is_caused: false,
+        }
+    }
 }
 
 /// Why a trace has ended.
@@ -217,26 +232,15 @@ impl<'a> Tracer<'a> {
         }
         let (writer, is_caused) = self.chain.add(write);
         self.revision = write.revision;
-        let event_type = match write.object().map(|object| &object.typed) {
-            Some(Typed::Event(event)) => Some(event.type_.as_deref().unwrap_or_default()),
-            _ => None,
-        };
-        if is_caused && event_type.is_none() {
+        if is_caused && write.event_type().is_none() {
             self.caused_writes += 1;
             self.final_revision = None;
         }
         let is_wanted = if self.command.is_some() { is_caused } else { !key::is_heartbeat(&write.key) };
-        // A normal Event only repeats what the writes show, and a changed one repeats itself.
-        let is_news = event_type.is_none_or(|kind| kind == "Warning" && write.operation == Operation::Created);
-        (self.request.all || (is_wanted && is_news)).then(|| Row {
+        (self.request.all || (is_wanted && write.is_news())).then(|| Row {
             seconds: write.at.saturating_sub(*self.first_row.get_or_insert(write.at)).as_millis() as f64 / 1000.0,
-            revision: write.revision,
-            key: write.key.clone(),
-            operation: write.operation,
-            writer,
-            object: write.label(),
-            change: summarize(write),
             is_caused,
+            ..Row::of(write, writer)
         })
     }
 

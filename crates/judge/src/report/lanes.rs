@@ -26,6 +26,16 @@ pub struct Row {
 }
 
 impl Row {
+    /// Shows these bars.
+    pub fn new(name: &str, bars: impl IntoIterator<Item = Bar>) -> Row {
+        row(name, bars)
+    }
+
+    /// Shows the roles of an etcd member.
+    pub fn of_member(name: &str, lanes: &[Lane]) -> Row {
+        row(name, lanes.iter().map(|lane| member_bar(name, lane)))
+    }
+
     /// Shows the result of each attempt until the next one begins.
     pub fn of_attempts(name: &str, attempts: &[Attempt]) -> Row {
         row(name, attempt_bars(attempts))
@@ -37,10 +47,14 @@ impl Row {
     }
 }
 
-pub(crate) struct Bar {
+/// A stretch of time in a row.
+#[derive(Debug, Clone)]
+pub struct Bar {
+    /// When it begins and ends.
     pub time: Gap,
-    /// A class in `templates/report.css`.
+    /// A class in `templates/timeline.css`.
     pub class: &'static str,
+    /// What it means.
     pub tooltip: String,
     /// A text that is written on the bar, if that is wide enough.
     pub label: Option<String>,
@@ -76,8 +90,7 @@ pub(crate) fn rows(report: &Report) -> Vec<Row> {
         rows = vec![row("rounds", rows.into_iter().flat_map(|row| row.bars))];
     }
     for (index, lanes) in judgement.etcd.iter().flat_map(|etcd| &etcd.lanes).enumerate() {
-        let name = record.member_name(index);
-        rows.push(row(&name, lanes.iter().map(|lane| member_bar(&name, lane))));
+        rows.push(Row::of_member(&record.member_name(index), lanes));
     }
     if let Some(application) = &record.application {
         rows.extend(application_rows(report, application));

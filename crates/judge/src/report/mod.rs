@@ -16,20 +16,24 @@ mod text_timeline;
 mod truncate;
 mod unflushed;
 
+pub use crate::check::etcd::members::{Condition, Lane};
 pub use compare::compare;
 pub use data::{Report, ReportError};
 pub use hint::hint;
 pub use html::html;
-pub use lanes::Row;
+pub use lanes::{Bar, Row};
 pub use notes::accepted_loss_notes;
 pub use series::{RunSummary, Runs, SERIES_FORMAT, Series};
-pub use svg::timeline_of;
+pub use svg::{strip_of, timeline_of};
 pub use text::{full_text, headline, quote_logs, text};
 pub use truncate::MAX_REPORT_BYTES;
 pub use truncate::{Shortened, shortened};
 
 /// The style sheet of the pages, which also has the colours of a timeline.
-pub const STYLE: &str = include_str!("../../templates/report.css");
+pub const STYLE: &str = concat!(include_str!("../../templates/timeline.css"), include_str!("../../templates/report.css"));
+
+/// The part of [`STYLE`] that has the colours, and that a timeline needs.
+pub const TIMELINE_STYLE: &str = include_str!("../../templates/timeline.css");
 
 /// JSON schema of a saved report.
 pub fn schema() -> schemars::Schema {

@@ -1,4 +1,4 @@
-//! Draws the timeline and the latency plot of a report as SVG. The colours are in the style sheet of `templates/report.css`.
+//! Draws the timeline and the latency plot of a report as SVG. The colours are in the style sheet of `templates/timeline.css`.
 
 use super::data::Report;
 use crate::history::record::Record;
@@ -88,6 +88,38 @@ pub fn timeline_of(period: Gap, rows: &[Row]) -> String {
     begin_timeline(rows, &scale, bottom) + &axis(&scale, bottom) + "</svg>"
 }
 
+/// Draws a timeline for a live view. It has narrow margins, and its ticks are at round times, so that they move with the bars.
+pub fn strip_of(period: Gap, rows: &[Row]) -> String {
+    /// The names of its rows are short, so this much of the left margin is cut off.
+    const CUT: f64 = 130.0;
+    /// Many rows share this height.
+    const MAX_HEIGHT: f64 = 135.0;
+    let scale = Scale::over(period);
+    let pitch = (MAX_HEIGHT / rows.len() as f64).floor().min(LANE - 3.0);
+    let bottom = rows.len() as f64 * pitch;
+    let mut out = format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"{CUT} 0 {:.0} {:.0}\" role=\"img\" aria-label=\"timeline\">\n",
+        WIDTH - CUT,
+        bottom + 20.0
+    );
+    for (index, row) in rows.iter().enumerate() {
+        out += &lane(row, &scale, index as f64 * pitch, (pitch * 0.87).round());
+    }
+    let step = (tick_step(&scale) as usize).max(1);
+    let ticks = (period.from.seconds().ceil() as usize).next_multiple_of(step)..=period.to.seconds() as usize;
+    for second in ticks.step_by(step) {
+        let x = scale.x(At::after(Duration::from_secs(second as u64)));
+        let _ = writeln!(
+            out,
+            "<text x=\"{x:.1}\" y=\"{:.0}\" class=\"tick\">{}:{:02}</text>",
+            bottom + 14.0,
+            second / 60,
+            second % 60
+        );
+    }
+    out + "</svg>"
+}
+
 /// Opens the drawing, whose time axis is at `bottom`, and draws its rows.
 fn begin_timeline(rows: &[Row], scale: &Scale, bottom: f64) -> String {
     let mut out = format!(
@@ -95,15 +127,14 @@ fn begin_timeline(rows: &[Row], scale: &Scale, bottom: f64) -> String {
         bottom + 30.0
     );
     for (index, row) in rows.iter().enumerate() {
-        out += &lane(row, scale, TOP + index as f64 * LANE);
+        out += &lane(row, scale, TOP + index as f64 * LANE, LANE - 5.0);
     }
     out
 }
 
 /// Draws the name and the bars of one row, whose top is at `y`. Even a single moment gets a bar that is two pixels wide.
-fn lane(row: &Row, scale: &Scale, y: f64) -> String {
-    let height = LANE - 5.0;
-    let text_y = y + 15.0;
+fn lane(row: &Row, scale: &Scale, y: f64, height: f64) -> String {
+    let text_y = y + height / 2.0 + 4.5;
     let is_too_long = row.name.chars().count() > MAX_NAME_CHARS;
     let name = if is_too_long { format!("{:.*}…", MAX_NAME_CHARS - 1, row.name) } else { row.name.clone() };
     let mut out = format!("<text x=\"{:.0}\" y=\"{text_y:.0}\" class=\"name\">{}</text>\n", LEFT - 8.0, escape(&name));
@@ -167,13 +198,18 @@ fn write_bars(record: &Record, scale: &Scale, y: f64) -> String {
 /// Maximum number of steps on an axis.
 const MAX_STEPS: f64 = 12.0;
 
-/// Draws the time axis, with ticks at round numbers of seconds.
-fn axis(scale: &Scale, y: f64) -> String {
+/// The seconds between two ticks of the time axis.
+fn tick_step(scale: &Scale) -> f64 {
     // A damaged report may claim an extremely long run. Then use steps of a multiple of ten minutes.
-    let step = [0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0]
+    [0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0]
         .into_iter()
         .find(|step| scale.length / step <= MAX_STEPS)
-        .unwrap_or_else(|| (scale.length / MAX_STEPS / 600.0).ceil() * 600.0);
+        .unwrap_or_else(|| (scale.length / MAX_STEPS / 600.0).ceil() * 600.0)
+}
+
+/// Draws the time axis, with ticks at round numbers of seconds.
+fn axis(scale: &Scale, y: f64) -> String {
+    let step = tick_step(scale);
     let mut out = format!("<line x1=\"{LEFT}\" x2=\"{:.0}\" y1=\"{y:.0}\" y2=\"{y:.0}\" class=\"axis\"/>\n", WIDTH - RIGHT);
     let mut second = 0.0;
     while second <= scale.length {

@@ -1,10 +1,11 @@
 //! `lab check`. Until the lab is solved or given up, it shows only symptoms and points, because the checks would name the cause.
 
-use super::status::{self, NO_ALERT};
+use super::status;
 use crate::cli::args::{Format, Global};
 use crate::cli::{exit, render};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::{Env, OpError};
+use ktcw_lab::briefing::NO_ALERT;
 use ktcw_lab::check::{self, Checked, Report, Solved};
 use ktcw_lab::debrief;
 use ktcw_lab::grade::Score;

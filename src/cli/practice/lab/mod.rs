@@ -10,6 +10,7 @@ use crate::cli::{exit, render};
 use ktcw_engine::records::lab::ResetAction;
 use ktcw_engine::snapshot::restore::Verification;
 use ktcw_engine::{Env, OpError};
+use ktcw_lab::briefing;
 use ktcw_lab::class::OpenLabs;
 use ktcw_lab::draw::{Choice, Order, Pool, Wish};
 use ktcw_lab::help::{self, Hint, Solution};
@@ -72,7 +73,7 @@ fn show_start(global: &Global, Started { session, open, page, ended }: &Started)
     if global.format == Format::Json {
         let start = json!({
             "cluster": session.plan.cluster,
-            "story": status::story(open),
+            "story": briefing::story(open),
             "step": status::step_json(&session.plan, open),
             "page": page,
             "snapshot": open.snapshot(),
@@ -122,7 +123,7 @@ fn hint(global: &Global, env: &Env) -> Result<u8, OpError> {
     let cluster = &env.cluster;
     render::print_line(&match (help::hint(env)?, global.format) {
         (Hint::NothingYet, Format::Json) => json!({ "hint": null }).to_string(),
-        (Hint::NothingYet, Format::Text) => status::NO_ALERT.to_owned(),
+        (Hint::NothingYet, Format::Text) => briefing::NO_ALERT.to_owned(),
         (Hint::NoMore { of }, Format::Json) => json!({ "hint": null, "of": of }).to_string(),
         (Hint::NoMore { .. }, Format::Text) => format!(
             "no more hints; to see them again: ktcw-vm lab status -c {cluster}; for the solution: ktcw-vm lab solution -c {cluster}"

@@ -5,9 +5,10 @@ use crate::cli::wrapping::paragraph;
 use crate::cli::{exit, render};
 use jiff::Timestamp;
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::records::lab::{Open, Phase, Progress, ShopNews, Title};
+use ktcw_engine::records::lab::{Open, Phase, Progress, ShopNews};
 use ktcw_engine::{Env, OpError};
-use ktcw_lab::format::{Lab, Level, Solved};
+use ktcw_lab::briefing::{self, due_step, progress, story};
+use ktcw_lab::format::{Lab, Solved};
 use ktcw_lab::templates::Placeholders;
 use ktcw_lab::{lesson, records, shop};
 use ktcw_model::host_time;
@@ -15,8 +16,6 @@ use ktcw_model::plan::Plan;
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
 use std::time::Duration;
-
-pub(super) const NO_ALERT: &str = "no alert so far";
 
 /// Shows the open lab, or else how many labs the user has solved.
 pub(super) async fn status(global: &Global, env: &Env, args: &LabStatus) -> Result<u8, OpError> {
@@ -61,11 +60,6 @@ pub(super) fn identity(open: &Open<Lab>) -> Value {
     json!({ "lab": (!open.is_blind()).then_some(&open.lab.name), "incident": open.incident })
 }
 
-/// The story, once the faults have come.
-pub(super) fn story(open: &Open<Lab>) -> Option<&str> {
-    (!open.hit.is_empty() && open.phase != Phase::Waiting || open.delay.is_none()).then_some(&open.lab.story)
-}
-
 fn json_of(plan: &Plan, open: &Open<Lab>, shop: Option<String>) -> Value {
     let known = json!({
         "phase": open.phase, "begun": open.begun, "hints": open.all_hints(), "looks": open.looks, "best": open.best,
@@ -75,12 +69,7 @@ fn json_of(plan: &Plan, open: &Open<Lab>, shop: Option<String>) -> Value {
     merged(identity(open), known)
 }
 
-/// The step of a lesson that the learner can work on now.
-fn due_step(open: &Open<Lab>) -> Option<u8> {
-    lesson::current_step(open).filter(|_| open.phase == Phase::Open && open.solved.is_none())
-}
-
-/// The tasks of that step, or `null`.
+/// The tasks of the due step of a lesson, or `null`.
 pub(super) fn step_json(plan: &Plan, open: &Open<Lab>) -> Value {
     let tasks: Vec<Value> = lesson::tasks(open).map(|part| part_json(Placeholders { plan, hit: &open.hit }, part)).collect();
     json!(due_step(open).map(|number| json!({ "number": number, "of": open.lab.steps(), "tasks": tasks })))
@@ -116,12 +105,7 @@ pub(super) fn merged(mut first: Value, second: Value) -> Value {
 /// The story of the lab, the shown hints, the progress, and what to run next. `news` says how the shop is doing.
 pub(super) fn text(session: &Session, open: &Open<Lab>, news: Option<String>) -> String {
     let cluster = &session.plan.cluster;
-    let lab = &open.lab;
-    let mut text = match (open.title(), story(open)) {
-        (title, None) => format!("{title}: you are on call\n"),
-        (Title::Lab(name), Some(_)) => format!("lab {name}: {} ({}, about {} min)\n", lab.title, lab.level, lab.minutes),
-        (incident, Some(_)) => format!("{incident} ({}, about {} min)\n", lab.level, typical_minutes(lab.level)),
-    };
+    let mut text = briefing::heading(open) + "\n";
     text.extend(news.map(|news| format!("{news}\n")));
     text.extend(story(open).map(|story| format!("\n{}\n", paragraph(story))));
     if let Some(node) = session.plan.control_planes().next().filter(|_| open.baseline.has_shop) {
@@ -135,42 +119,11 @@ pub(super) fn text(session: &Session, open: &Open<Lab>, news: Option<String>) ->
         text += &format!("\nThe shop is in the namespace {}. To try it: {via}curl '{sample}'\n", shop::NAMESPACE);
     }
     text += &step_text(&session.plan, open);
-    let placeholders = Placeholders { plan: &session.plan, hit: &open.hit };
-    for (number, hint) in (1..).zip(lab.hints.iter().take(open.hints)) {
-        text += &format!("\nhint {number}: {}\n", placeholders.fill_in(hint));
+    for (number, hint) in (1..).zip(briefing::shown_hints(&session.plan, open)) {
+        text += &format!("\nhint {number}: {hint}\n");
     }
     text += &format!("\n{}\n\n", progress(open, cluster.as_str()));
     text + &commands(next_commands(open), cluster.as_str())
-}
-
-/// A lab's own minutes would identify it in `lab list`.
-fn typical_minutes(level: Level) -> u16 {
-    match level {
-        Level::Beginner => 15,
-        Level::Intermediate => 20,
-        Level::Expert => 25,
-    }
-}
-
-fn progress(open: &Open<Lab>, cluster: &str) -> String {
-    match (open.phase, open.title()) {
-        (Phase::Saving | Phase::Breaking, Title::Lab(name)) => {
-            format!("the start was interrupted; run it again: ktcw-vm lab start {name} -c {cluster}")
-        }
-        (Phase::Saving | Phase::Breaking, _) => {
-            format!("the start was interrupted; run it again: ktcw-vm lab retry -c {cluster}")
-        }
-        (Phase::Rewinding | Phase::Closing, _) => {
-            format!("the reset was interrupted; to finish it: ktcw-vm lab reset -c {cluster}")
-        }
-        (Phase::Trial, _) => {
-            format!("a trial is running; if it was interrupted, this returns to your repair: ktcw-vm lab check -c {cluster}")
-        }
-        (Phase::Waiting, _) => NO_ALERT.to_owned(),
-        (Phase::Open, _) if open.solved.is_some() => "solved".to_owned(),
-        (Phase::Open, _) if open.looks == 0 => "not checked yet".to_owned(),
-        (Phase::Open, _) => format!("best score: {} of {} points", open.best, open.points()),
-    }
 }
 
 /// Verbs of `lab`, each with what it does.

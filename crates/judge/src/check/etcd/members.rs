@@ -156,9 +156,12 @@ fn votes_under(sample: &Sample, leader: Id) -> bool {
 /// State of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Condition {
+pub enum Condition {
+    /// Says that it leads.
     Leader,
+    /// Follows a leader.
     Follower,
+    /// Has no vote yet.
     Learner,
     /// Responds, but knows no leader.
     Leaderless,
@@ -166,11 +169,16 @@ pub(crate) enum Condition {
     Away,
 }
 
+/// A period in which a member has one state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Lane {
+pub struct Lane {
+    /// That state.
     pub condition: Condition,
+    /// The term that it reports.
     pub term: u64,
+    /// The beginning of the period.
     pub from: At,
+    /// Its end.
     pub to: At,
 }
 
