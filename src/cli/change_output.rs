@@ -82,7 +82,7 @@ fn json_summary(cluster: &ClusterName, outcome: &ApplyOutcome, elapsed: Duration
 fn text_summary(outcome: &ApplyOutcome, elapsed: Duration) -> String {
     let plan = &outcome.plan;
     let name = &plan.cluster;
-    let flag = if name.as_str() == "ktcw" { String::new() } else { format!(" -c {name}") };
+    let flag = if name.as_str() == ClusterName::DEFAULT { String::new() } else { format!(" -c {name}") };
     let result = match (&outcome.golden, outcome.changed) {
         (Some(Golden::Used), _) => "restored from the golden snapshot".to_owned(),
         (_, 0) => "nothing to do".to_owned(),

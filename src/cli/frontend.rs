@@ -35,7 +35,7 @@ impl Frontend for Terminal {
 impl Global {
     /// The environment of the selected cluster.
     pub(crate) fn env(&self) -> Result<Env, OpError> {
-        let name = ClusterName::parse(self.cluster.as_deref().unwrap_or("ktcw"));
+        let name = ClusterName::parse(self.cluster.as_deref().unwrap_or(ClusterName::DEFAULT));
         self.env_of(name.map_err(|problem| OpError::usage(format!("--cluster: {problem}")))?)
     }
 

@@ -41,7 +41,8 @@ impl Selection {
     pub(crate) fn of(global: &Global) -> Selection {
         let Ok(env) = global.env() else { return Selection::default() };
         let cluster = env.cluster.to_string();
-        let is_default = cluster == "ktcw" && std::env::var_os("KTCW_CLUSTER").is_none_or(|name| name == "ktcw");
+        let is_default = cluster == ktcw_model::spec::ClusterName::DEFAULT
+            && std::env::var_os("KTCW_CLUSTER").is_none_or(|name| *name == *cluster);
         let usual_dir = std::env::var_os("KTCW_STATE_DIR").map(PathBuf::from).or_else(|| default_state_dir().ok());
         let state_dir = global.state_dir.as_ref().filter(|dir| Some(*dir) != usual_dir.as_ref()).map(|_| env.state_dir);
         Selection { cluster: (!is_default).then_some(cluster), state_dir }

@@ -48,7 +48,7 @@ pub fn main() -> ExitCode {
     let Some(error) = render::output_error() else { return ExitCode::from(code) };
     render::error(&error);
     // An earlier error matters more.
-    ExitCode::from(if code == exit::OK { exit::of(error.kind) } else { code })
+    ExitCode::from(if code == exit::OK { error.kind.exit_code() } else { code })
 }
 
 /// Enters the namespaces that the command needs, and runs it. Afterwards, updates the copies of the cluster's state on its hosts.
@@ -184,7 +184,7 @@ fn print_error(error: &OpError, format: Format) -> u8 {
     if format == Format::Json {
         render::print_line(&render::error_json(error));
     }
-    exit::of(error.kind)
+    error.kind.exit_code()
 }
 
 /// Prints an error of the argument parser. clap also reports `--help` and `--version` as errors, with exit code 0.

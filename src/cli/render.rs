@@ -1,7 +1,6 @@
 //! Prints results on standard output, progress and errors on standard error, and asks yes-or-no questions on the terminal.
 //! A failed write does not stop a command; `main` reports it at the end. A closed pipe is not an error.
 
-use super::exit;
 use comfy_table::{ContentArrangement, Table, presets};
 use ktcw_engine::{OpError, Reason};
 use std::io::{self, IsTerminal, Write};
@@ -83,7 +82,7 @@ pub(crate) fn error(error: &OpError) {
 /// The last line of `--format json`, an event like the lines before it.
 pub(crate) fn error_json(error: &OpError) -> String {
     let OpError { kind, reason, message, left, hint, .. } = error;
-    let exit = exit::of(*kind);
+    let exit = kind.exit_code();
     serde_json::json!({ "event": "error", "reason": reason, "message": message, "left": left, "hint": hint, "exit": exit })
         .to_string()
 }

@@ -80,7 +80,7 @@ fn compare_names(given: &GivenName, in_file: &str) -> Result<(), OpError> {
 
 /// The cluster that the settings name, if it exists. An invalid name is no error here, because the validation reports it.
 fn existing_cluster(global: &Global, raw: &RawSpec) -> Result<Option<ClusterDir>, OpError> {
-    match ClusterName::parse(raw.cluster.as_deref().unwrap_or("ktcw")) {
+    match ClusterName::parse(raw.cluster.as_deref().unwrap_or(ClusterName::DEFAULT)) {
         Ok(name) => existing(&global.env_of(name)?),
         Err(_) => Ok(None),
     }

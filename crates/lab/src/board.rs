@@ -91,7 +91,7 @@ pub fn forget(env: &Env, forks: Option<&[Env]>) -> Result<(), OpError> {
     let mut dirs = Vec::new();
     for env in forks.unwrap_or(std::slice::from_ref(env)) {
         // The user's results outlive the default cluster. But the mistyped name of a fork must not mean them.
-        if env.cluster.as_str() != "ktcw" || ClusterDir::exists(&env.state_dir, &env.cluster) {
+        if env.cluster.as_str() != ClusterName::DEFAULT || ClusterDir::exists(&env.state_dir, &env.cluster) {
             dirs.push(ClusterDir::open(&env.state_dir, &env.cluster)?);
         }
     }

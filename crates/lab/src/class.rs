@@ -5,7 +5,7 @@ use crate::draw::{self, Choice, Order, Pool, Wish};
 use crate::format::Lab;
 use crate::needs::lacking;
 use crate::records;
-use crate::start::{self, Started};
+use crate::start::{self, OpenLab, Started};
 use jiff::Timestamp;
 use ktcw_engine::cluster::fork_namespace;
 use ktcw_engine::cluster::session::Session;
@@ -14,15 +14,6 @@ use ktcw_engine::{Env, OpError, Reason};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::ClusterName;
 use std::sync::Arc;
-
-/// What becomes of a lab that a student still has open.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OpenLabs {
-    /// That student gets no new lab, as with `lab start`.
-    Refuse,
-    /// It ends, as with `lab next`.
-    End,
-}
 
 /// The lab for a class.
 pub struct Assignment {
@@ -115,14 +106,10 @@ fn only(pool: &Pool, name: &str) -> Choice {
 /// Starts the lab on one fork, from a process that is outside of the fork's network.
 ///
 /// # Errors
-/// Those of [`start::start`] or [`start::next`], and `Kind::Host` if the fork's network cannot be entered.
-pub async fn start_on(fork: &Env, wish: &Wish, open_labs: OpenLabs) -> Result<Started, OpError> {
+/// Those of [`start::start`], and `Kind::Host` if the fork's network cannot be entered.
+pub async fn start_on(fork: &Env, wish: &Wish, open_lab: OpenLab) -> Result<Started, OpError> {
     let (env, wish) = (fork.clone(), wish.clone());
-    fork_namespace::run_inside(fork, async move || match open_labs {
-        OpenLabs::Refuse => Box::pin(start::start(&env, &wish)).await,
-        OpenLabs::End => Box::pin(start::next(&env, &wish)).await,
-    })
-    .await
+    fork_namespace::run_inside(fork, async move || start::start(&env, &wish, open_lab).await).await
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ mod quick_checks;
 pub mod records;
 pub mod reset;
 mod scripts;
+pub mod sections;
 pub mod shop;
 pub mod start;
 pub mod templates;

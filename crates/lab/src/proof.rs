@@ -10,7 +10,7 @@ use crate::inventory::{self, Depth, Inventory};
 use crate::lookup::refused;
 use crate::reset::{self, Ending};
 use crate::scripts::{ScriptRunner, ensure_all_succeeded};
-use crate::start::{self, Started};
+use crate::start::{self, OpenLab, Started};
 use crate::templates::Placeholders;
 use crate::unattended::unattended;
 use crate::{needs, quick_checks, records, shop};
@@ -111,7 +111,7 @@ impl Tester<'_> {
 
     async fn prove(&self, entry: &Entry, variant: Option<String>) -> Result<(), OpError> {
         let wish = Wish { choice: Choice::Test(Box::new(entry.clone()), variant), seed: Some(0), delay: None };
-        let started = Box::pin(start::next(&self.quiet, &wish)).await?;
+        let started = start::start(&self.quiet, &wish, OpenLab::End).await?;
         let lab = &started.open.lab;
         let steps = if lab.is_lesson() { (1..=lab.steps()).map(Some).collect() } else { vec![None] };
         for step in steps {

@@ -35,13 +35,30 @@ pub struct Started {
     pub ended: Option<Ended>,
 }
 
-/// Saves a snapshot and injects the faults of a lab.
+/// What becomes of a lab that is still open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OpenLab {
+    /// No other lab starts, as with `lab start`.
+    Refuse,
+    /// It ends, as with `lab next`.
+    End,
+}
+
+/// Saves a snapshot, or restores that of the open lab, and injects the faults of a lab.
 ///
 /// # Errors
 /// `Kind::Usage` if the cluster is too small, has no target, or has a snapshot with the name that the lab needs. `Reason::LabOpen` if a lab
 /// is open already. Also the errors of a snapshot. If a fault cannot be injected, the lab stays partly started: another start or
-/// `lab reset` restores the snapshot.
-pub async fn start(env: &Env, wish: &Wish) -> Result<Started, OpError> {
+/// `lab reset` restores the snapshot. If a lab ends, also the errors of [`reset`](crate::reset::reset).
+pub async fn start(env: &Env, wish: &Wish, open_lab: OpenLab) -> Result<Started, OpError> {
+    if open_lab == OpenLab::End && records::load(&Session::open(env)?.dir)?.open.is_some() {
+        Box::pin(replace_open_lab(env, wish)).await
+    } else {
+        Box::pin(start_from_present_state(env, wish)).await
+    }
+}
+
+async fn start_from_present_state(env: &Env, wish: &Wish) -> Result<Started, OpError> {
     let name = wish.choice.name();
     let mut cluster = LabCluster::lock(env, Command::StartLab.words(), |session| {
         preconditions::check(Command::StartLab, &session.dir)?;
@@ -72,14 +89,7 @@ pub async fn start(env: &Env, wish: &Wish) -> Result<Started, OpError> {
     strike(cluster, None).await
 }
 
-/// Ends the open lab, if there is one, and starts another from the same saved state.
-///
-/// # Errors
-/// The errors of [`start`] and of [`reset`](crate::reset::reset), except that a lab may be open.
-pub async fn next(env: &Env, wish: &Wish) -> Result<Started, OpError> {
-    if records::load(&Session::open(env)?.dir)?.open.is_none() {
-        return start(env, wish).await;
-    }
+async fn replace_open_lab(env: &Env, wish: &Wish) -> Result<Started, OpError> {
     let mut cluster = reset::lock(env, "lab next")?;
     let open = draw_for(cluster.session(), wish, &cluster.records)?;
     let action = format!("end {}", cluster.open()?.title());
@@ -90,7 +100,7 @@ pub async fn next(env: &Env, wish: &Wish) -> Result<Started, OpError> {
 /// Restores the state from the start of the open lab, and injects the same faults. A lab from a file is read again.
 ///
 /// # Errors
-/// `Kind::Usage` if that file has a mistake now; nothing is changed then. Otherwise the errors of [`next`], and `Reason::NotFound` if no
+/// `Kind::Usage` if that file has a mistake now; nothing is changed then. Otherwise the errors of [`start`], and `Reason::NotFound` if no
 /// lab is open.
 pub async fn retry(env: &Env) -> Result<Started, OpError> {
     let mut cluster = reset::lock(env, "lab retry")?;

@@ -2,8 +2,8 @@
 
 use crate::offers::Offer;
 use crate::parts::{Part, Parts};
-use ktcw_engine::OpError;
 use ktcw_engine::cluster::fork_namespace;
+use ktcw_engine::{Kind, OpError};
 use ktcw_model::host_time;
 use ktcw_model::sanitize::visible;
 use nix::sys::signal::{Signal, kill};
@@ -34,16 +34,12 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Starts a command as the server itself was started: outside a fork's namespace, and with root in reserve if the server has that.
     fn spawn(&self, words: &[String], configure: impl FnOnce(&mut Command) -> &mut Command) -> io::Result<Child> {
         let mut command = Command::new(&self.path);
         command.args(&self.arguments).args(words).env("NO_COLOR", "1").stdin(Stdio::null());
         // Neither Ctrl-C in the server's terminal nor the end of the server is meant for it.
         command.process_group(0).env_remove(ktcw_host::sudo::WAITING);
-        fork_namespace::outside(|| {
-            let _root = ktcw_host::root::borrow();
-            configure(&mut command).spawn()
-        })?
+        fork_namespace::as_first_started(|| configure(&mut command).spawn())?
     }
 
     /// Runs a command that changes nothing, and returns its output or else its error.
@@ -86,12 +82,12 @@ enum Outcome {
 }
 
 impl Outcome {
-    /// `docs/formats.md` lists the exit codes.
     fn of(exit_code: Option<i32>) -> Outcome {
+        let is = |kind: Kind| exit_code == Some(kind.exit_code().into());
         match exit_code {
             Some(0) => Outcome::Done,
-            Some(3 | 4) => Outcome::NotPassed,
-            Some(130) => Outcome::Interrupted,
+            _ if is(Kind::CheckFailed) || is(Kind::Invalid) => Outcome::NotPassed,
+            _ if is(Kind::Interrupted) => Outcome::Interrupted,
             _ => Outcome::Failed,
         }
     }

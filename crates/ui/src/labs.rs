@@ -5,6 +5,7 @@ use crate::library;
 use crate::token::Token;
 use ktcw_engine::records::lab::{Open, Phase};
 use ktcw_lab::format::Lab;
+use ktcw_lab::sections::{self, Section};
 use ktcw_lab::templates::Placeholders;
 use ktcw_lab::{briefing, debrief, lesson, needs};
 use serde::Serialize;
@@ -97,8 +98,7 @@ struct ListedReport<'a> {
 impl<'a> Catalogue<'a> {
     pub(crate) fn of(facts: &'a Facts, token: &Token) -> Catalogue<'a> {
         let mut labs: Vec<&Lab> = library::labs().iter().collect();
-        // The course comes first, in its own order. The incidents follow by topic, from easy to hard.
-        labs.sort_by_key(|lab| (!lab.is_lesson()).then_some((lab.topic, lab.level)));
+        labs.sort_by_key(|lab| sections::place(lab));
         let drills = library::drills().iter();
         let runs = facts.records.runs.iter();
         Catalogue {
@@ -116,7 +116,7 @@ fn listed<'a>(facts: &Facts, lab: &'a Lab) -> ListedLab<'a> {
     ListedLab {
         name: &lab.name,
         title: &lab.title,
-        section: lab.topic.filter(|_| !lab.is_lesson()).map_or_else(|| "course".to_owned(), |topic| topic.to_string()),
+        section: Section::of(lab).to_string(),
         standing: format!(
             "{} · {} min{}",
             lab.level,

@@ -208,7 +208,7 @@ impl OfferMaker<'_> {
 
     fn for_pod(&self, namespace: &str, name: &str) -> Vec<Offer> {
         let exists = self.0.mirror.pods.values().any(|pod| pod.namespace == namespace && pod.name == name && pod.node.is_some());
-        // Whoever can write to etcd can store any name.
+        // A direct write to etcd passes no validation, so a name may be any text.
         if !exists || !is_dns_name(namespace) || !is_dns_name(name) {
             return Vec::new();
         }

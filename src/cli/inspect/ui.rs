@@ -35,11 +35,7 @@ fn start_again(env: &Env, mut program: Command, port: u16, format: Format) -> Op
     env.status(&format!("cluster {} is new, so the server starts again", env.cluster));
     program.args(["ui", "--no-browser", "--port", &port.to_string()]).args(env.arguments());
     program.args((format == Format::Json).then_some("--format=json"));
-    let error = fork_namespace::outside(|| {
-        // Without this, the new program would have no root in reserve.
-        let _root = ktcw_host::root::borrow();
-        program.exec()
-    });
+    let error = fork_namespace::as_first_started(|| program.exec());
     OpError::failed(error.unwrap_or_else(|error| error))
         .context("could not start the server again")
         .hint(format!("ktcw-vm ui -c {}", env.cluster))

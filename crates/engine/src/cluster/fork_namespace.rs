@@ -4,8 +4,8 @@ use crate::cluster::session::Session;
 use crate::env::Env;
 use crate::error::OpError;
 use crate::error::reason::Reason;
+pub use ktcw_adapters::netns::return_to_original_namespace as leave;
 use ktcw_adapters::netns::{self, Namespace, NamespaceNames, NetnsError};
-pub use ktcw_adapters::netns::{in_original_namespace as outside, return_to_original_namespace as leave};
 use ktcw_model::host::Owner;
 use ktcw_model::plan::{Plan, identity};
 use ktcw_state::ClusterDir;
@@ -49,6 +49,18 @@ pub fn enter(env: &Env) -> Result<(), OpError> {
             None if missing.is_empty() => refused,
             None => refused.hint(format!("this needs {}", missing.join("; "))),
         }
+    })
+}
+
+/// Runs `start`, which starts this program again, as this process was started: outside a fork's namespace, and with root in reserve if it
+/// has that.
+///
+/// # Errors
+/// The original namespace cannot be entered.
+pub fn as_first_started<T>(start: impl FnOnce() -> T) -> std::io::Result<T> {
+    netns::in_original_namespace(|| {
+        let _root = ktcw_host::root::borrow();
+        start()
     })
 }
 

@@ -38,6 +38,21 @@ pub enum Kind {
     Interrupted,
 }
 
+impl Kind {
+    /// Scripts depend on these codes; `docs/formats.md` documents them.
+    pub const fn exit_code(self) -> u8 {
+        match self {
+            Kind::Failed => 1,
+            Kind::Usage => 2,
+            Kind::CheckFailed => 3,
+            Kind::Invalid => 4,
+            Kind::Host => 69,
+            Kind::Busy => 75,
+            Kind::Interrupted => 130,
+        }
+    }
+}
+
 /// A failed operation, worded for the user. Callers tell errors apart by [`Kind`] and [`Reason`], not by their text.
 ///
 /// Most operations can meet the following errors, so their own documentation does not list them all. A file in the state directory that

@@ -90,7 +90,7 @@ pub fn timeline_of(period: Gap, rows: &[Row]) -> String {
 
 /// Draws a timeline for a live view. It has narrow margins, and its ticks are at round times, so that they move with the bars.
 pub fn strip_of(period: Gap, rows: &[Row]) -> String {
-    /// The names of its rows are short, so this much of the left margin is cut off.
+    /// Its rows have short names, so it leaves out this much of the left margin.
     const CUT: f64 = 130.0;
     /// Many rows share this height.
     const MAX_HEIGHT: f64 = 135.0;

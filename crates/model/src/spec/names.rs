@@ -27,6 +27,9 @@ fn label(text: &str, what: &str, example: &str) -> Result<String, String> {
 pub struct ClusterName(String);
 
 impl ClusterName {
+    /// The name of a cluster whose user has chosen none.
+    pub const DEFAULT: &str = "ktcw";
+
     /// Accepts the text as it is, without trimming it or changing its case.
     ///
     /// # Errors

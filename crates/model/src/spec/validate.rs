@@ -27,7 +27,7 @@ pub fn validate(raw: &RawSpec) -> Result<ClusterSpec, Vec<Problem>> {
 /// switched off, if no name is free for a new node, or if the stored list of nodes is inconsistent.
 pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Result<ClusterSpec, Vec<Problem>> {
     let mut problems = Vec::new();
-    let name = ClusterName::parse(raw.cluster.as_deref().unwrap_or("ktcw"))
+    let name = ClusterName::parse(raw.cluster.as_deref().unwrap_or(ClusterName::DEFAULT))
         .map_err(|message| problems.push(Problem { field: "cluster", message }))
         .ok();
     let etcd = etcd_members(raw, existing, &mut problems);

@@ -231,7 +231,7 @@ fn word(result: DrillOutcome) -> &'static str {
 
 /// Whether a failed run decides the exit code although an error has followed it, such as a failed repair. If so, reports the error.
 pub(super) fn report_if_outranked(error: &OpError, code_of_runs: u8, cases: &mut Vec<Case>) -> bool {
-    let is_outranked = code_of_runs == exit::CHECK_FAILED && exit::of(error.kind) == exit::FAILED;
+    let is_outranked = code_of_runs == exit::CHECK_FAILED && error.kind.exit_code() == exit::FAILED;
     if is_outranked {
         cases.push(Case::from(error));
         render::error(error);
@@ -246,7 +246,7 @@ pub(super) fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<C
     }
     cases.push(Case::from(&error));
     render::error(&error);
-    Ok(exit::of(error.kind))
+    Ok(error.kind.exit_code())
 }
 
 #[cfg(test)]

@@ -6,14 +6,15 @@ use crate::cli::{exit, render};
 use ktcw_engine::{Env, Kind, OpError};
 use ktcw_fault::model::clock::human;
 use ktcw_lab::board::{self, Attempt};
-use ktcw_lab::class::{self, Assignment, OpenLabs};
+use ktcw_lab::class::{self, Assignment};
 use ktcw_lab::debrief;
 use ktcw_lab::draw::Wish;
+use ktcw_lab::start::OpenLab;
 use serde_json::json;
 use std::time::Duration;
 
 /// Starts the same lab on each fork, one after the other. Continues after a failure, and fails at the end if there was one.
-pub(super) async fn start(global: &Global, env: &Env, prefix: &str, wish: &Wish, open_labs: OpenLabs) -> Result<u8, OpError> {
+pub(super) async fn start(global: &Global, env: &Env, prefix: &str, wish: &Wish, open_lab: OpenLab) -> Result<u8, OpError> {
     let forks = class::forks(env, prefix)?;
     let Assignment { wish, served } = class::assign(wish, &forks)?;
     let repeat = format!("to start the same lab on the others, repeat the command with --seed {}", wish.seed.unwrap_or_default());
@@ -30,7 +31,7 @@ pub(super) async fn start(global: &Global, env: &Env, prefix: &str, wish: &Wish,
             return Err(OpError::new(Kind::Interrupted, format!("interrupted before {name}")).hint(repeat));
         }
         render::status(&format!("starting the lab on {name}"));
-        match class::start_on(fork, &wish, open_labs).await {
+        match class::start_on(fork, &wish, open_lab).await {
             Ok(started) if global.format == Format::Json => drop(show_start(global, &started)),
             Ok(started) => render::print_line(&format!("{name} has {}: ktcw-vm lab status -c {name}", started.open.title())),
             Err(error) => {
@@ -72,6 +73,8 @@ fn row(cluster: String, Attempt { lab, is_open, seconds, result }: &Attempt) -> 
         (true, _) => "solved".to_owned(),
         (false, true) if result.looks == 0 => "open".to_owned(),
         (false, true) => format!("open, {points}"),
+        // This may be no more than a look at the solution of a lab that was never started.
+        (false, false) if result.looks == 0 => "not solved".to_owned(),
         (false, false) => format!("given up, {points}"),
     };
     [

@@ -4,11 +4,11 @@ use crate::cli::args::{Format, Global, LabList};
 use crate::cli::{exit, render};
 use ktcw_engine::OpError;
 use ktcw_engine::records::lab::{Done, Progress};
-use ktcw_lab::format::{Lab, Topic};
+use ktcw_lab::format::Lab;
 use ktcw_lab::needs::{self, Lack};
+use ktcw_lab::sections::{self, Section};
 use ktcw_lab::{catalogue, debrief, lookup};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::path::Path;
 
 /// A lab, and where the learner stands with it.
@@ -17,14 +17,6 @@ struct Row<'a> {
     done: Option<&'a Done>,
     lack: Option<Lack>,
     is_open: bool,
-}
-
-/// A part of the list. The variants are in the order of the list.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Section {
-    Course,
-    About(Topic),
-    Others,
 }
 
 /// Lists all labs with their requirements and the user's progress, or prints the schema of a lab file.
@@ -51,24 +43,13 @@ pub(super) fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Resu
     Ok(exit::OK)
 }
 
-fn text(rows: Vec<Row<'_>>) -> String {
+fn text(mut rows: Vec<Row<'_>>) -> String {
     let name_width = rows.iter().map(|row| row.lab.name.len()).max().unwrap_or(0);
-    let mut sections: BTreeMap<Section, Vec<Row<'_>>> = BTreeMap::new();
-    for row in rows {
-        sections.entry(row.section()).or_default().push(row);
-    }
+    rows.sort_by_key(|row| sections::place(row.lab));
     let mut text = String::new();
-    for (section, mut rows) in sections {
-        let heading = match section {
-            Section::Course => "course".to_owned(),
-            Section::About(topic) => topic.to_string(),
-            Section::Others => "others".to_owned(),
-        };
+    for rows in rows.chunk_by(|one, next| Section::of(one.lab) == Section::of(next.lab)) {
         let solved = rows.iter().filter(|row| row.done.is_some_and(|done| done.solved)).count();
-        text += &format!("{heading}: {solved} of {} solved\n", rows.len());
-        if section != Section::Course {
-            rows.sort_by_key(|row| row.lab.level);
-        }
+        text += &format!("{}: {solved} of {} solved\n", Section::of(rows[0].lab), rows.len());
         for row in rows {
             let Lab { name, level, minutes, title, .. } = row.lab;
             text += &format!("  {name:name_width$}  {:12}  {minutes:3} min  {title}\n", level.to_string());
@@ -80,10 +61,6 @@ fn text(rows: Vec<Row<'_>>) -> String {
 }
 
 impl Row<'_> {
-    fn section(&self) -> Section {
-        if self.lab.is_lesson() { Section::Course } else { self.lab.topic.map_or(Section::Others, Section::About) }
-    }
-
     fn standing(&self) -> Option<String> {
         match (self.done, &self.lack) {
             _ if self.is_open => Some("open".to_owned()),

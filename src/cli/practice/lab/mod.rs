@@ -11,13 +11,12 @@ use ktcw_engine::records::lab::ResetAction;
 use ktcw_engine::snapshot::restore::Verification;
 use ktcw_engine::{Env, OpError};
 use ktcw_lab::briefing;
-use ktcw_lab::class::OpenLabs;
 use ktcw_lab::draw::{Choice, Order, Pool, Wish};
 use ktcw_lab::help::{self, Hint, Solution};
 use ktcw_lab::lookup::{all, found, open_or_found};
 use ktcw_lab::proof::{self, Proof, Scope};
 use ktcw_lab::reset::{Closed, Ended, Ending, reset};
-use ktcw_lab::start::{self, Started};
+use ktcw_lab::start::{self, OpenLab, Started};
 use ktcw_lab::templates::Placeholders;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -27,8 +26,8 @@ pub(crate) async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> 
     let env = &global.env()?;
     match &args.command {
         LabCommand::List(args) => list::list(global, args, labs),
-        LabCommand::Start(choice) => start_lab(global, env, choice, labs, OpenLabs::Refuse).await,
-        LabCommand::Next(choice) => start_lab(global, env, choice, labs, OpenLabs::End).await,
+        LabCommand::Start(choice) => start_lab(global, env, choice, labs, OpenLab::Refuse).await,
+        LabCommand::Next(choice) => start_lab(global, env, choice, labs, OpenLab::End).await,
         LabCommand::Board(args) => class::board(global, env, args),
         LabCommand::Forget(args) => class::forget(global, env, args),
         LabCommand::Retry => Ok(show_start(global, &Box::pin(start::retry(env)).await?)),
@@ -42,20 +41,12 @@ pub(crate) async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> 
     }
 }
 
-async fn start_lab(
-    global: &Global,
-    env: &Env,
-    args: &LabChoice,
-    labs: Option<&Path>,
-    open_labs: OpenLabs,
-) -> Result<u8, OpError> {
+async fn start_lab(global: &Global, env: &Env, args: &LabChoice, labs: Option<&Path>, open_lab: OpenLab) -> Result<u8, OpError> {
     let wish = wish(env, args, labs)?;
-    let started = match (&args.class.prefix, open_labs) {
-        (Some(prefix), _) => return class::start(global, env, prefix, &wish, open_labs).await,
-        (None, OpenLabs::Refuse) => Box::pin(start::start(env, &wish)).await?,
-        (None, OpenLabs::End) => Box::pin(start::next(env, &wish)).await?,
-    };
-    Ok(show_start(global, &started))
+    match &args.class.prefix {
+        Some(prefix) => class::start(global, env, prefix, &wish, open_lab).await,
+        None => Ok(show_start(global, &start::start(env, &wish, open_lab).await?)),
+    }
 }
 
 fn wish(env: &Env, args: &LabChoice, labs: Option<&Path>) -> Result<Wish, OpError> {
