@@ -74,7 +74,7 @@ test("a blind incident gives no way to its cause", async () => {
   for (const route of ["run", "test-writes", "keys", "key"]) assert.equal((await send("blind", `/api/${route}`, REQUESTS[route])).status, 409, route);
   // The catalogue names every lab alike.
   const { catalogue, ...rest } = await news("blind");
-  assert.doesNotMatch(JSON.stringify(rest), /memory-limit|memory limit|NOSPACE/);
+  assert.doesNotMatch(JSON.stringify(rest), /memory-limit|memory limit|NOSPACE|voter that/);
   assert.deepEqual(rest.control.cards[0].member.alarms, ["an alarm"]);
   assert.deepEqual(catalogue.labs, (await news("healthy")).catalogue.labs);
 });

@@ -64,6 +64,8 @@ fn open_attempt(open: &Open<Lab>, log: &Logbook, now: Timestamp) -> Attempt {
     let mut result = open.result(now);
     // The points that a lab's file has would identify it.
     result.of = open.of.unwrap_or_default();
+    // A look at the solution of a named lab marks an incident only if the name was right.
+    result.saw_solution &= !open.is_blind();
     result.outage_ms = open.baseline.has_shop.then(|| millis(log.orders.attempts.outage));
     let seconds = (open.phase != Phase::Waiting).then(|| now.duration_since(open.begun).as_secs().max(0).unsigned_abs());
     Attempt { lab: Some(open.lab.name.clone()), is_open: true, seconds, result }
@@ -115,4 +117,19 @@ pub fn forget(env: &Env, forks: Option<&[Env]>) -> Result<(), OpError> {
         ktcw_state::edit_lab_results(&env.state_dir, |progress: &mut Progress| progress.0.clear())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::tests::of_first_lab;
+
+    #[test]
+    fn the_board_does_not_confirm_a_guess_at_a_blind_incident() {
+        let shows_the_look = |incident| {
+            let open = Open { incident, saw_solution: true, ..of_first_lab().open.expect("open") };
+            open_attempt(&open, &Logbook::default(), open.begun).result.saw_solution
+        };
+        assert_eq!([None, Some(1)].map(shows_the_look), [true, false]);
+    }
 }

@@ -28,8 +28,13 @@ impl Facts {
         self.records.lab.as_ref().is_some_and(|open| open.is_blind())
     }
 
-    /// Replaces the names of etcd's alarms, which would be the cause of a blind incident in one word.
-    pub(crate) fn hide_alarms(&mut self) {
+    /// Removes whatever could name the cause of a blind incident. Monitoring would show that etcd has a problem, so that much stays.
+    pub(crate) fn hide_causes(&mut self) {
+        self.state.faults.clear();
+        self.mirror.writes.clear();
+        if !self.state.etcd_problems.is_empty() {
+            self.state.etcd_problems = vec!["etcd's membership has a problem".to_owned()];
+        }
         for node in &mut self.state.nodes {
             if let Reading::Value(etcd) = &mut node.etcd {
                 let has_alarm = etcd.alarms().next().is_some();
@@ -49,7 +54,7 @@ impl Facts {
     }
 
     pub(crate) fn faults(&self) -> &[Pending] {
-        if self.is_blind() { &[] } else { &self.state.faults }
+        &self.state.faults
     }
 
     /// What those faults have done.

@@ -107,7 +107,7 @@ impl Hub {
         let mut shown = self.shown();
         if facts.is_blind() {
             shown.test_writes = TestWrites::Off;
-            facts.hide_alarms();
+            facts.hide_causes();
         }
         self.show_scene(&mut shown, elapsed, &facts);
         self.show_trace(&mut shown, &facts);
@@ -153,9 +153,8 @@ impl Hub {
         }
     }
 
-    /// The writes of a blind incident would show what its fault has changed.
     fn show_trace(&self, shown: &mut Shown, facts: &Facts) {
-        let writes = if facts.is_blind() { &[] } else { facts.mirror.writes.as_slice() };
+        let writes = &facts.mirror.writes;
         if writes.is_empty() && shown.facts.is_some() {
             return;
         }

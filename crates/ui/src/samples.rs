@@ -224,6 +224,7 @@ fn in_lab(mut facts: Facts, name: &str, incident: Option<u32>) -> Facts {
 pub(crate) fn blind(facts: Facts) -> Facts {
     let mut facts = writing(in_lab(facts, INCIDENT, Some(4)), "Deployment shop/web", "changed its memory limit");
     facts = change_member(facts, "controller-0", |etcd| etcd.errors = vec!["memberID:1 alarm:NOSPACE".to_owned()]);
+    facts.state.etcd_problems = vec!["etcd has a voter that no controller is: https://10.0.0.9:2380".to_owned()];
     facts.state.shop = Some("62 % of the shop's orders fail".to_owned());
     facts.lock_holder = Some(format!("lab start {INCIDENT}"));
     facts

@@ -20,6 +20,7 @@ pub(crate) async fn run(global: &Global, command: Option<CertsCommand>) -> Resul
     match command.unwrap_or(CertsCommand::List) {
         CertsCommand::List => list(global, &Session::open(&env)?),
         CertsCommand::Check => {
+            ktcw_lab::help::count_as_hint(&env);
             let report = certs::compare(&env).await?;
             match global.format {
                 Format::Json => render::print(&ktcw_health::render::json(&report)),

@@ -101,7 +101,16 @@ fn probe(url: &str, dilation: u64, is_over: &AtomicBool) -> f64 {
 }
 
 fn assert_names_nothing(rig: &Rig, name: &str, started: &Finished) {
-    let views = ["lab status", "lab check", "snapshot list", "top --once", "status", "verify --no-workload", "doctor --running"];
+    let views = [
+        "lab status",
+        "lab check",
+        "lab board",
+        "snapshot list",
+        "top --once",
+        "status",
+        "verify --no-workload",
+        "doctor --running",
+    ];
     let mut seen = format!("{}{}", started.out, started.err);
     for view in views {
         let ran = rig.run(&view.split(' ').collect::<Vec<_>>());
@@ -153,6 +162,8 @@ pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &R
         rig.run(&["top", "--once"]).mentions("of the shop's orders have failed in the last minute");
         assert_names_nothing(rig, "kube-proxy-rules", &started);
         assert_eq!(mentions_on_the_host(rig, "kube-proxy-rules"), mentions);
+        rig.run(&["snapshot", "save", "mine", "--force"]).exits(0).mentions("saved despite: the faults of an incident\n");
+        rig.run(&["snapshot", "delete", "mine"]).exits(0);
         rig.run(&["lab", "hint"]).exits(0);
         step("a repair that is not the lab's own");
         let planned = rig.run(&["plan", "--show", "worker-0:/etc/containers/systemd/kube-proxy.container"]).exits(0).out;
@@ -239,6 +250,9 @@ pub(crate) fn a_failed_or_killed_trial_costs_the_learner_nothing(rig: &Rig) {
     rig.on("controller-0", "systemctl start keepalived && echo mine >/run/my-work");
     rig.on("worker-0", "systemctl start kubelet");
     eventually("the API answers", PATIENCE, || rig.run(&["kubectl", "get", "nodes"]).code == 0);
+    rig.interrupted_at(&["lab", "check"], "trial: a power cut");
+    assert_eq!(rig.on("controller-0", "cat /run/my-work").trim(), "mine");
+    assert_eq!(rig.run_json(&["lab", "status"]).exits(0).json()["open"]["phase"], "open");
     rig.killed_at(&["lab", "check"], "trial: a power cut");
     rig.refuses(&["lab", "reset", "--keep"], Reason::Unfinished).mentions("lab check");
     await_symptom(rig, "after a power cut: orders still failed");

@@ -10,7 +10,7 @@ use crate::power::Vms;
 use crate::power::clocks::fractional_millis;
 use crate::preflight::snapshot_space::check_disk_space;
 use crate::records::etcd_snapshot;
-use crate::records::lab::SavedLab;
+use crate::records::lab::{SavedLab, load_lab_records};
 use crate::records::snapshot::{Compatibility, Keeper, Name, SnapshotRecord};
 use crate::snapshot::lookup::{context, failed_save_leftovers, seconds, shown_time};
 use crate::snapshot::parts::{Parts, parts};
@@ -138,7 +138,7 @@ fn ensure_name_is_free(dir: &ClusterDir, request: &SaveRequest, parts: &Parts) -
 
 /// Runs the health checks as `checks` asks, and returns those that did not pass, each as its ID and node.
 async fn failed_checks(session: &Session, guests: &dyn Guest, checks: Checks) -> Result<Vec<String>, OpError> {
-    let Session { env, plan, keyring, .. } = session;
+    let Session { env, dir, plan, keyring, .. } = session;
     let no_events = Events::discard();
     let report = match checks {
         Checks::Skip => return Ok(Vec::new()),
@@ -152,6 +152,11 @@ async fn failed_checks(session: &Session, guests: &dyn Guest, checks: Checks) ->
             await_healthy(plan, keyring, guests, Since::default(), &no_events).await?
         }
     };
+    // The IDs would give the cause away.
+    let is_blind = load_lab_records(dir).is_ok_and(|records| records.open.is_some_and(|open| open.is_blind()));
+    if is_blind && report.problems().next().is_some() {
+        return Ok(vec!["the faults of an incident".to_owned()]);
+    }
     let mut failed = Vec::new();
     for check in report.problems() {
         failed.push(check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)));
