@@ -26,3 +26,19 @@ lines() {
   done
   printf '%s\n' "${found[@]}"
 }
+
+# certificates_of KUBECONFIG...: prints their lines with certificates. One that is named by its path is printed as if it were embedded.
+# Private keys must not leave the node, although they may be in the same files.
+certificates_of() {
+  local with_path="^ *(certificate-authority|client-certificate): +[\"']?([^\"']+)" file line all path
+  lines '*certificate*-data: *' "$@"
+  for file; do
+    mapfile -t all <"$file" || continue
+    for line in "${all[@]}"; do
+      [[ $line =~ $with_path ]] || continue
+      path=${BASH_REMATCH[2]}
+      [[ $path == /* ]] || path=${file%/*}/$path
+      echo "$file:${BASH_REMATCH[1]}-data: $(sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$path" | base64 --wrap 0)"
+    done
+  done
+}

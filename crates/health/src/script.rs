@@ -45,7 +45,7 @@ impl Deadlines {
     }
 }
 
-/// The shell functions `section` and `lines`, which the probe uses.
+/// The shell functions that the probe uses.
 const FUNCTIONS: &str = include_str!("probe_functions.sh");
 
 /// Returns the script for one node. Bash parses all of `main` before it runs, so an interrupted connection runs nothing, and no command
@@ -82,8 +82,7 @@ fn sections(node: &NodePlan) -> String {
          section certs lines '*' {certs}\n"
     );
     if !kubeconfigs.is_empty() {
-        // This reads only the lines with certificates, because private keys must not leave the node.
-        let _ = writeln!(sections, "section kubeconfigs lines '*certificate*-data: *' {kubeconfigs}");
+        let _ = writeln!(sections, "section kubeconfigs certificates_of {kubeconfigs}");
     }
     sections
 }

@@ -499,6 +499,25 @@ fn the_probe_does_not_read_private_keys_from_kubeconfigs() {
     }
 }
 
+#[test]
+fn the_probe_follows_a_path_to_a_certificate_but_leaves_the_key_beside_it() {
+    use base64::Engine as _;
+    let dir = tempfile::tempdir().expect("a directory");
+    let certificate = "-----BEGIN CERTIFICATE-----\nQ0VSVA==\n-----END CERTIFICATE-----\n";
+    let pem = dir.path().join("both.pem");
+    std::fs::write(&pem, format!("{certificate}-----BEGIN PRIVATE KEY-----\nS0VZ\n-----END PRIVATE KEY-----\n"))
+        .expect("written");
+    let file = dir.path().join("kubeconfig").display().to_string();
+    let paths =
+        format!("    certificate-authority: both.pem\n    client-certificate: \"{}\"\n    client-key: both.pem\n", pem.display());
+    std::fs::write(&file, paths).expect("written");
+    let script = format!("{}certificates_of {file}", include_str!("probe_functions.sh"));
+    let output = std::process::Command::new("bash").args(["-c", &script]).output().expect("bash");
+    let data = base64::engine::general_purpose::STANDARD.encode(certificate);
+    let expected = format!("{file}:certificate-authority-data: {data}\n{file}:client-certificate-data: {data}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), expected);
+}
+
 #[tokio::test(start_paused = true)]
 async fn failures_are_shown_with_evidence_and_a_hint() {
     let mut cluster = Cluster::healthy();
