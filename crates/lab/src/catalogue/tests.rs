@@ -195,19 +195,21 @@ fn the_lease_check_needs_a_holder_and_a_recent_renewal() {
 }
 
 #[test]
-fn the_firewall_check_accepts_every_repair_that_survives_a_boot() {
+fn the_clock_check_refuses_every_fixed_reference_that_is_still_followed() {
     let place = tempfile::tempdir().expect("a directory");
-    let file = place.path().join("rules");
-    let judged = |is_enabled: bool, rules: &str| {
-        std::fs::write(&file, rules).expect("written");
-        let on_host = |run: &str| run.replace("/etc/site-policy.nft", &file.display().to_string());
-        passes("partitioned-leader", "no rule", |run| format!("systemctl() {{ {is_enabled}; }}\n{}", on_host(run)))
+    let [script, settings] = ["script", "settings"].map(|name| place.path().join(name).display().to_string());
+    let judged = |runs: bool, command: &str, reference: &str| {
+        std::fs::write(&script, command).expect("written");
+        std::fs::write(&settings, reference).expect("written");
+        let on_host = |run: &str| run.replace("/usr/local/sbin/site-time", &script).replace("/etc/site-time.conf", &settings);
+        passes("clock-skew", "sets the clock back", |run| format!("systemctl() {{ {runs}; }}\n{}", on_host(run)))
     };
-    let broken = "tcp dport { 23, 2380 } drop\n";
-    assert!(!judged(true, broken) && !judged(true, &format!("{broken}tcp dport 2380 accept\n")));
-    assert!(judged(false, broken));
-    for repaired in ["", "tcp dport { 23 } drop\n", "# tcp dport 2380 drop\n", &format!("tcp dport 2380 accept\n{broken}")] {
-        assert!(judged(true, repaired), "{repaired}");
+    let sets = "  [ \"${offset#-}\" -lt 604800 ] || date -u -s \"@$REFERENCE\"\n";
+    let today = format!("REFERENCE={}\n", jiff::Timestamp::now().as_second());
+    assert!(!judged(true, sets, &today) && !judged(true, sets, "REFERENCE=\"1\"\n"));
+    assert!(judged(false, sets, &today) && judged(true, &format!("  #{sets}"), &today));
+    for repaired in ["", "# REFERENCE=1\n", "REFERENCE=$(date +%s)\n", "REFERENCE=$EPOCHSECONDS\n"] {
+        assert!(judged(true, sets, repaired), "{repaired}");
     }
 }
 
