@@ -2,6 +2,7 @@
 
 use super::series::Stopwatch;
 use super::{NAMESPACE, reference};
+use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use ktcw_adapters::kube::Api;
 use ktcw_judge::history::attempts::Attempt;
@@ -18,20 +19,40 @@ const PAUSE: Duration = Duration::from_secs(90);
 /// A deploy that takes longer has failed.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// What tells one version of `web` from another. Each has a ReplicaSet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Release {
+    made: Timestamp,
+    build: u8,
+}
+
+impl Release {
+    fn at(made: Timestamp) -> Release {
+        Release { made, build: 0 }
+    }
+
+    /// Kubernetes deletes old ReplicaSets only after a rollout has finished. So retries take turns with two builds, and none pile up.
+    fn retried(self) -> Release {
+        Release { build: 1 - self.build, ..self }
+    }
+}
+
 /// Deploys until it is dropped, and passes each result to `record`.
 pub(crate) async fn deploy_forever(api: &Api, clock: Stopwatch, mut record: impl FnMut(Attempt)) -> Infallible {
     sleep(FIRST_PAUSE).await;
+    let mut release = Release::at(Timestamp::now());
     loop {
         let sent = clock.now();
-        let failure = deploy(api).await.err();
+        let failure = deploy(api, release).await.err();
+        release = if failure.is_some() { release.retried() } else { Release::at(Timestamp::now()) };
         record(Attempt { sent, ended: clock.now(), failure });
         sleep(PAUSE).await;
     }
 }
 
 /// The failures quote no error of the API, which could name the cause.
-async fn deploy(api: &Api) -> Result<(), Failure> {
-    let annotations = json!({ "shop/released": jiff::Timestamp::now().to_string() });
+async fn deploy(api: &Api, release: Release) -> Result<(), Failure> {
+    let annotations = json!({ "shop/released": release.made.to_string(), "shop/build": release.build.to_string() });
     let patch = json!({ "spec": { "template": { "metadata": { "annotations": annotations } } } });
     let web = reference("apps/v1", "Deployment", "web");
     api.merge_patch(&web, &patch).await.map_err(|_| Failure::application("the API did not accept it"))?;
@@ -55,6 +76,12 @@ fn is_rolled_out(deployment: &Deployment) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_retry_is_a_new_rollout_but_needs_no_third_replica_set() {
+        let first = Release::at(Timestamp::UNIX_EPOCH);
+        assert!(first.retried() != first && first.retried().retried() == first);
+    }
 
     #[test]
     fn a_rollout_is_done_only_when_the_controller_has_replaced_every_pod() {
