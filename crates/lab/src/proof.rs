@@ -25,6 +25,7 @@ use ktcw_health::Since;
 use ktcw_model::cluster_time::{Instant, sleep};
 use ktcw_model::event::Events;
 use ktcw_model::sanitize::first_problems;
+use ktcw_model::wait;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,6 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_secs(3);
 /// The timeout for the commands of a solution or a cheat.
 const COMMAND_TIMEOUT_S: u16 = 900;
+/// An object that the controller manager creates as soon as it runs.
+const DEFAULT_ACCOUNT: &str = "serviceaccounts default/default";
 
 /// The result for one variant of a lab.
 #[derive(Debug, Clone, Serialize)]
@@ -66,7 +69,7 @@ pub async fn test(env: &Env, entries: &[Entry], scope: Scope, mut report: impl F
     if let Some(open) = records::load(&session.dir)?.blocking_lab() {
         return Err(refused(&session.dir)(open));
     }
-    let tester = Tester { env, scope, quiet: unattended(env), before: Traces::read(&session).await? };
+    let tester = Tester { env, scope, quiet: unattended(env), before: Traces::before_any_lab(&session).await? };
     for entry in entries {
         let name = &entry.lab.name;
         if let Some(lack) = needs::lacking(&entry.lab, &session.plan) {
@@ -279,6 +282,18 @@ async fn as_a_learner(started: &Started, commands: &str) -> Result<(), OpError> 
 struct Traces(BTreeMap<String, Inventory>);
 
 impl Traces {
+    /// Without workers, `up` ends before the controller manager has created its own objects. Those must not be blamed on a lab.
+    async fn before_any_lab(session: &Session) -> Result<Traces, OpError> {
+        let has_begun = || async {
+            let stored = read_stored(session).await.map_err(|error| error.message)?;
+            if stored.contains_key(DEFAULT_ACCOUNT) { Ok(()) } else { Err(format!("{DEFAULT_ACCOUNT} does not exist")) }
+        };
+        wait::retry("the controller manager to begin its work", PATIENCE, has_begun).await.map_err(OpError::failed)?;
+        // Its other controllers begin at the same moment.
+        sleep(POLL).await;
+        Traces::read(session).await
+    }
+
     async fn read(session: &Session) -> Result<Traces, OpError> {
         let guests = session.guests()?;
         let runner = ScriptRunner::without_a_lab(session, &*guests)?;
