@@ -9,3 +9,4 @@ pub mod node_memory;
 pub mod observer;
 pub mod pending;
 pub mod quorum;
+pub mod vitals;

@@ -8,7 +8,8 @@ use ktcw_adapters::kube::ApiError;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::headline::{Headline, Signs};
-use ktcw_engine::observe::observer::{Observer, System, TIMEOUT};
+use ktcw_engine::observe::observer::{Observer, TIMEOUT};
+use ktcw_engine::observe::vitals::Vitals;
 use ktcw_engine::records::lab::{Open, ShopNews, load_lab_records};
 use ktcw_fault::model::fault_log::Pending;
 use ktcw_model::cluster_time::{self, Instant};
@@ -40,7 +41,7 @@ const LIBVIRT_INTERVAL: Duration = Duration::from_secs(2);
 const RECORDS_INTERVAL: Duration = Duration::from_millis(250);
 /// While a server is silent for longer, its last answer no longer counts. The poll goes on until [`TIMEOUT`].
 const OVERDUE: Duration = Duration::from_secs(3);
-/// The same for SSH, whose script needs seconds on a busy host.
+/// The same for SSH, whose command needs seconds on a busy host.
 const SSH_OVERDUE: Duration = Duration::from_secs(6);
 
 /// Connections to all sources, and the last known state.
@@ -276,12 +277,12 @@ impl Poller {
     }
 
     async fn poll_system(&self, node: &NodePlan) {
-        let asking = self.observer.system(node, TIMEOUT);
+        let asking = Vitals::of(&*self.observer.guests, node, self.plan.network.vip, TIMEOUT);
         let system = unless_overdue(SSH_OVERDUE, asking, || self.show_system(node, None)).await;
         self.show_system(node, system.ok());
     }
 
-    fn show_system(&self, node: &NodePlan, system: Option<System>) {
+    fn show_system(&self, node: &NodePlan, system: Option<Vitals>) {
         self.change(node, |seen| {
             seen.holds_vip = system.as_ref().is_some_and(|system| system.holds_vip);
             seen.memory = system.as_ref().and_then(|system| system.memory);
