@@ -2,12 +2,14 @@
 
 use super::PORT;
 use bytes::Bytes;
-use futures::future::{join_all, select_ok};
+use futures::StreamExt as _;
+use futures::future::select_ok;
+use futures::stream::FuturesUnordered;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use ktcw_judge::history::failure::Failure;
-use ktcw_model::cluster_time::{Instant, sleep, timeout_at};
+use ktcw_model::cluster_time::{Instant, timeout_at};
 use ktcw_model::plan::Plan;
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -23,7 +25,8 @@ const MAX_ANSWER_BYTES: usize = 16 << 20;
 pub(crate) const SAMPLE: &str = "sample";
 /// If one of two replicas fails, so many samples all miss it once in 1,000 times.
 const SAMPLES: u32 = 10;
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(120);
+/// The next sample waits for an answer, or this long. On a busy computer, a burst would itself make the orders time out.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Storefront {
     /// The shop's port on each node that has Services. There is at least one.
@@ -73,11 +76,14 @@ impl Storefront {
             Ok((entrance, _)) => self.current.set(entrance),
             Err(failure) => return Sample { percent_failed: 100, failure: Some(failure) },
         }
-        let orders = (0..SAMPLES).map(async |index| {
-            sleep(SAMPLE_INTERVAL * index).await;
-            self.order(SAMPLE).await
-        });
-        let mut failures: Vec<Failure> = join_all(orders).await.into_iter().filter_map(Result::err).collect();
+        let mut on_their_way = FuturesUnordered::new();
+        let mut answers = Vec::new();
+        for _ in 0..SAMPLES {
+            on_their_way.push(self.order(SAMPLE));
+            answers.extend(timeout_at(Instant::now() + SAMPLE_INTERVAL, on_their_way.next()).await.ok().flatten());
+        }
+        answers.extend(on_their_way.collect::<Vec<_>>().await);
+        let mut failures: Vec<Failure> = answers.into_iter().filter_map(Result::err).collect();
         Sample { percent_failed: u32::try_from(failures.len()).unwrap_or(SAMPLES) * 100 / SAMPLES, failure: failures.pop() }
     }
 
