@@ -198,10 +198,10 @@ fn the_lease_check_needs_a_holder_and_a_recent_renewal() {
 fn the_clock_check_refuses_every_fixed_reference_that_is_still_followed() {
     let place = tempfile::tempdir().expect("a directory");
     let [script, settings] = ["script", "settings"].map(|name| place.path().join(name).display().to_string());
+    let on_host = |run: &str| run.replace("/usr/local/sbin/site-time", &script).replace("/etc/site-time.conf", &settings);
     let judged = |runs: bool, command: &str, reference: &str| {
         std::fs::write(&script, command).expect("written");
         std::fs::write(&settings, reference).expect("written");
-        let on_host = |run: &str| run.replace("/usr/local/sbin/site-time", &script).replace("/etc/site-time.conf", &settings);
         passes("clock-skew", "sets the clock back", |run| format!("systemctl() {{ {runs}; }}\n{}", on_host(run)))
     };
     let sets = "  [ \"${offset#-}\" -lt 604800 ] || date -u -s \"@$REFERENCE\"\n";
@@ -211,6 +211,13 @@ fn the_clock_check_refuses_every_fixed_reference_that_is_still_followed() {
     for repaired in ["", "# REFERENCE=1\n", "REFERENCE=$(date +%s)\n", "REFERENCE=$EPOCHSECONDS\n"] {
         assert!(judged(true, sets, repaired), "{repaired}");
     }
+
+    std::fs::write(&settings, &today).expect("written");
+    let stopped_but_enabled = |mode: &str| {
+        let stub = format!("chmod {mode} {script}\nsystemctl() {{ [ $1 = is-enabled ]; }}\n");
+        passes("clock-skew", "sets the clock back", |run| format!("{stub}{}", on_host(run)))
+    };
+    assert!(!stopped_but_enabled("755") && stopped_but_enabled("644"));
 }
 
 /// A recreated cluster has objects of the same names, and eventually reaches higher revisions.
