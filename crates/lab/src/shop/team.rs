@@ -43,8 +43,9 @@ pub(crate) async fn deploy_forever(api: &Api, clock: Stopwatch, mut record: impl
     let mut release = Release::at(Timestamp::now());
     loop {
         let sent = clock.now();
+        // The last rollout may have finished after its timeout. A retry could then return to the running version, and prove nothing.
+        release = if ensure_rolled_out(api).await.is_ok() { Release::at(Timestamp::now()) } else { release.retried() };
         let failure = deploy(api, release).await.err();
-        release = if failure.is_some() { release.retried() } else { Release::at(Timestamp::now()) };
         record(Attempt { sent, ended: clock.now(), failure });
         sleep(PAUSE).await;
     }
