@@ -88,6 +88,9 @@ on("healthy", "a drill can be started and interrupted, and an earlier report ope
 });
 
 on("healthy", "the keyboard alone reaches a fault and the tabs", async (page) => {
+  for (const key of ["Tab", "Enter"]) await page.keyboard.press(key);
+  assert.ok(await tab(page, "Events").evaluate((it) => it === document.activeElement), "the first stop skips the picture");
+  await page.locator("#skip").focus();
   const target = button(page, "controller-2");
   for (let presses = 0; presses < 40 && !(await target.evaluate((it) => it === document.activeElement)); presses++) await page.keyboard.press("Tab");
   await page.keyboard.press("Enter");

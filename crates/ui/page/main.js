@@ -99,6 +99,8 @@ tabs.forEach((tab, index) => {
 });
 select(area("tab-events"));
 
+find("skip", HTMLButtonElement).onclick = () => tabs.find((tab) => tab.ariaSelected === "true")?.focus();
+
 find("theme", HTMLButtonElement).onclick = () => {
   const { style } = document.documentElement;
   const isDark = style.colorScheme ? style.colorScheme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;

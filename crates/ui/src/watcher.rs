@@ -21,8 +21,10 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use uuid::Uuid;
 
-/// How often the pages get news, in real time.
-const TICK: Duration = Duration::from_millis(200);
+/// How often the pages get news, in real time. An election or a fault does not wait for that.
+const TICK: Duration = Duration::from_millis(500);
+/// The same while test writes are on, so that the timeline has each of them.
+const QUICK_TICK: Duration = Duration::from_millis(200);
 /// How often a cluster that cannot be watched is tried again, in real time.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -98,10 +100,7 @@ impl Watcher<'_> {
     async fn report(&mut self, poller: &Poller, mirror: &RefCell<Mirror>, identity: &Identity) -> Result<(), OpError> {
         let Session { dir, plan, .. } = &poller.observer().session;
         let mut known: Option<(Stamp, Arc<Records>)> = None;
-        let mut tick = host_time::interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            tick.tick().await;
             // The records are read after the writes, so that those of a blind incident never meet the records from before it.
             let writes = std::mem::take(&mut mirror.borrow_mut().writes);
             let stamp = dir.stamp();
@@ -128,6 +127,8 @@ impl Watcher<'_> {
                 test_write: self.hub.last_test_write(),
             };
             self.hub.show(self.elapsed(), facts);
+            let tick = if self.hub.sends_test_writes() { QUICK_TICK } else { TICK };
+            let _ = host_time::timeout(tick, poller.await_urgent_news()).await;
         }
     }
 }

@@ -20,7 +20,7 @@ pub use state::{Etcd, Node, Reading, State, VmReading};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 pub mod state;
@@ -55,6 +55,7 @@ pub struct Poller {
     records: Mutex<Option<(Stamp, Option<Open>)>>,
     /// This ticks when a fault begins or ends, so that the slow sources need not wait for their turn.
     fault_changes: watch::Sender<()>,
+    urgent_news: Notify,
 }
 
 /// What a task polls.
@@ -64,7 +65,7 @@ enum Source {
     Etcd(usize),
     ApiServer(usize),
     Readiness(usize),
-    System(usize),
+    Vitals(usize),
     Leases,
     Libvirt,
     Records,
@@ -118,6 +119,7 @@ impl Poller {
             members: Mutex::default(),
             records: Mutex::default(),
             fault_changes: watch::Sender::new(()),
+            urgent_news: Notify::new(),
         })
     }
 
@@ -145,6 +147,12 @@ impl Poller {
             }
         }
         state
+    }
+
+    /// Returns when a member changes its role or term, or a fault begins or ends. So a view can refresh seldom, and still show an
+    /// election at once.
+    pub async fn await_urgent_news(&self) {
+        self.urgent_news.notified().await;
     }
 
     fn seen(&self) -> MutexGuard<'_, State> {
@@ -176,7 +184,7 @@ impl Poller {
                 (node.role == Role::Controller).then_some(Source::Etcd(index)),
                 node.control_plane.then_some(Source::ApiServer(index)),
                 node.has_kubelet().then_some(Source::Readiness(index)),
-                Some(Source::System(index)),
+                Some(Source::Vitals(index)),
             ]
         });
         of_nodes.flatten().chain([Source::Leases])
@@ -188,8 +196,8 @@ impl Poller {
             Source::Etcd(index) if let Some(node) = self.running(index) => self.poll_etcd(node).await,
             Source::ApiServer(index) if let Some(node) = self.running(index) => self.poll_api_server(node).await,
             Source::Readiness(index) if let Some(node) = self.running(index) => self.poll_readiness(node).await,
-            Source::System(index) if let Some(node) = self.running(index) => self.poll_system(node).await,
-            Source::Etcd(_) | Source::ApiServer(_) | Source::Readiness(_) | Source::System(_) => {}
+            Source::Vitals(index) if let Some(node) = self.running(index) => self.poll_vitals(node).await,
+            Source::Etcd(_) | Source::ApiServer(_) | Source::Readiness(_) | Source::Vitals(_) => {}
             Source::Leases => self.poll_leases().await,
             Source::Libvirt => self.poll_vms().await,
             Source::Records => self.read_faults_and_lab(),
@@ -201,7 +209,7 @@ impl Poller {
             Source::Etcd(_) if self.may_elect_soon() => QUICK_ETCD_INTERVAL,
             Source::Etcd(_) => ETCD_INTERVAL,
             Source::ApiServer(_) => API_INTERVAL,
-            Source::Readiness(_) | Source::System(_) => SSH_INTERVAL,
+            Source::Readiness(_) | Source::Vitals(_) => SSH_INTERVAL,
             Source::Leases => LEASE_INTERVAL,
             Source::Libvirt => cluster_time::from_host(LIBVIRT_INTERVAL),
             Source::Records => cluster_time::from_host(RECORDS_INTERVAL),
@@ -234,8 +242,7 @@ impl Poller {
     }
 
     async fn poll_etcd(&self, node: &NodePlan) {
-        let answer =
-            unless_overdue(OVERDUE, self.ask_etcd(node), || self.change(node, |seen| seen.etcd = Reading::NoAnswer)).await;
+        let answer = unless_overdue(OVERDUE, self.ask_etcd(node), || self.show_etcd(node, Reading::NoAnswer)).await;
         let reading = answer.as_ref().map_or(Reading::NoAnswer, |(answer, _)| Reading::Value(member(&answer.status)));
         if let Some((answer, listed)) = answer {
             let status = answer.status.clone();
@@ -244,7 +251,17 @@ impl Poller {
                 return;
             }
         }
-        self.change(node, |seen| seen.etcd = reading);
+        self.show_etcd(node, reading);
+    }
+
+    fn show_etcd(&self, node: &NodePlan, reading: Reading<Etcd>) {
+        let role = |reading: &Reading<Etcd>| reading.value().map(|member| (member.leads, member.follows, member.term));
+        self.change(node, |seen| {
+            if role(&seen.etcd) != role(&reading) {
+                self.urgent_news.notify_one();
+            }
+            seen.etcd = reading;
+        });
     }
 
     /// Returns the member's answer, and when its list of members was read.
@@ -276,17 +293,17 @@ impl Poller {
         self.change(node, |seen| seen.ready = is_ready.map_or(Reading::NoAnswer, Reading::Value));
     }
 
-    async fn poll_system(&self, node: &NodePlan) {
+    async fn poll_vitals(&self, node: &NodePlan) {
         let asking = Vitals::of(&*self.observer.guests, node, self.plan.network.vip, TIMEOUT);
-        let system = unless_overdue(SSH_OVERDUE, asking, || self.show_system(node, None)).await;
-        self.show_system(node, system.ok());
+        let vitals = unless_overdue(SSH_OVERDUE, asking, || self.show_vitals(node, None)).await;
+        self.show_vitals(node, vitals.ok());
     }
 
-    fn show_system(&self, node: &NodePlan, system: Option<Vitals>) {
+    fn show_vitals(&self, node: &NodePlan, vitals: Option<Vitals>) {
         self.change(node, |seen| {
-            seen.holds_vip = system.as_ref().is_some_and(|system| system.holds_vip);
-            seen.memory = system.as_ref().and_then(|system| system.memory);
-            seen.units = system.map_or(Reading::NoAnswer, |system| Reading::Value(system.units));
+            seen.holds_vip = vitals.as_ref().is_some_and(|vitals| vitals.holds_vip);
+            seen.memory = vitals.as_ref().and_then(|vitals| vitals.memory);
+            seen.units = vitals.map_or(Reading::NoAnswer, |vitals| Reading::Value(vitals.units));
         });
     }
 
@@ -324,6 +341,7 @@ impl Poller {
         if seen.faults != faults {
             seen.faults = faults;
             self.fault_changes.send_replace(());
+            self.urgent_news.notify_one();
         }
     }
 }
