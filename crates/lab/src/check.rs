@@ -13,11 +13,13 @@ use crate::lookup::refused;
 use crate::trial::{self, Outcome};
 use crate::{harm, lesson, quick_checks, records};
 use jiff::Timestamp;
+use ktcw_drill::workload::host::{HostMeter, of_this_computer};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::records::lab::{Done, Open, Phase, Refused};
 use ktcw_engine::{Env, OpError};
+use ktcw_fault::model::clock::{At, Clock, Gap};
 use std::path::PathBuf;
 
 const HARMLESS: &str = "the repair has harmed nothing";
@@ -38,7 +40,7 @@ pub struct Report {
     pub score: Score,
     /// What differs from the plan, but costs no point.
     pub notes: Vec<String>,
-    /// Why a trial says nothing about the repair. This check then does not count.
+    /// Why this check says nothing about the repair, as on a busy computer. It then does not count.
     pub proved_nothing: Option<String>,
     /// The step of a lesson that this check has finished, unless it was the last.
     pub finished_step: Option<u8>,
@@ -113,22 +115,14 @@ pub(crate) fn lock(env: &Env) -> Result<LabCluster, OpError> {
 
 /// Runs the stages, and puts their results into the report.
 async fn grade(cluster: &mut LabCluster, report: &mut Report) -> Result<(), OpError> {
-    const LEFT: &str = "No changes were made.";
-    cluster.env().status("checking the cluster");
-    let mut graded = or_interrupted(&cluster.locked.stop, LEFT, quick_checks::run(cluster)).await??;
-    if graded.iter().all(Graded::has_passed) {
-        let good_news =
-            if report.open.baseline.has_shop { "the shop takes orders, and the alert is gone" } else { "the alert is gone" };
-        cluster.env().status(&format!("{good_news}; verifying the rest of the cluster"));
-        let guests = cluster.session().guests()?;
-        let mut audit = harm::audit(cluster.session(), &cluster.runner(&*guests)?).await?;
-        audit.problems.retain(|problem| !report.open.baseline.known_problems.contains(&problem.id));
-        let (symptoms, evidence) = audit.problems.into_iter().map(|problem| (problem.symptom, problem.evidence)).unzip();
-        graded.push(Graded::unless(HARMLESS, symptoms).with_evidence(evidence));
-        report.notes = audit.notes;
-    } else {
-        graded.push(Graded::not_tried(HARMLESS));
+    let clock = Clock::start();
+    let meter = HostMeter::start(of_this_computer(Vec::new()), clock);
+    let mut graded = grade_present_state(cluster, report).await?;
+    let present = Score::of(graded.clone());
+    if present.is_doubtful() && meter.history().was_starved(Gap { from: At::ZERO, to: clock.now() }) {
+        report.proved_nothing = Some(format!("this computer was busy, which can explain that {}", present.symptoms().join("; ")));
     }
+    drop(meter);
 
     let trials = &report.open.lab.trials;
     let are_due = !trials.is_empty() && graded.iter().all(Graded::has_passed);
@@ -148,6 +142,26 @@ async fn grade(cluster: &mut LabCluster, report: &mut Report) -> Result<(), OpEr
     }
     report.score = Score::of(graded);
     Ok(())
+}
+
+/// The two stages that change nothing.
+async fn grade_present_state(cluster: &LabCluster, report: &mut Report) -> Result<Vec<Graded>, OpError> {
+    const LEFT: &str = "No changes were made.";
+    cluster.env().status("checking the cluster");
+    let mut graded = or_interrupted(&cluster.locked.stop, LEFT, quick_checks::run(cluster)).await??;
+    if !graded.iter().all(Graded::has_passed) {
+        graded.push(Graded::not_tried(HARMLESS));
+        return Ok(graded);
+    }
+    let baseline = &report.open.baseline;
+    let good_news = if baseline.has_shop { "the shop takes orders, and the alert is gone" } else { "the alert is gone" };
+    cluster.env().status(&format!("{good_news}; verifying the rest of the cluster"));
+    let guests = cluster.session().guests()?;
+    let audit = harm::audit_repair(cluster.session(), &cluster.runner(&*guests)?, &baseline.known_problems).await?;
+    let (symptoms, evidence) = audit.problems.into_iter().map(|problem| (problem.symptom, problem.evidence)).unzip();
+    graded.push(Graded::unless(HARMLESS, symptoms).with_evidence(evidence).doubtful_if(!audit.is_confirmed));
+    report.notes = audit.notes;
+    Ok(graded)
 }
 
 /// Sends the customers home, and records the result at once, so that it survives whatever happens to the open lab.

@@ -5,7 +5,7 @@ use crate::draw::{self, Choice, Order, Pool, Wish};
 use crate::format::Lab;
 use crate::needs::lacking;
 use crate::records;
-use crate::start::{self, OpenLab, Started};
+use crate::start::{self, IfOpen, Started};
 use jiff::Timestamp;
 use ktcw_engine::cluster::fork_namespace;
 use ktcw_engine::cluster::session::Session;
@@ -107,9 +107,9 @@ fn only(pool: &Pool, name: &str) -> Choice {
 ///
 /// # Errors
 /// Those of [`start::start`], and `Kind::Host` if the fork's network cannot be entered.
-pub async fn start_on(fork: &Env, wish: &Wish, open_lab: OpenLab) -> Result<Started, OpError> {
+pub async fn start_on(fork: &Env, wish: &Wish, if_open: IfOpen) -> Result<Started, OpError> {
     let (env, wish) = (fork.clone(), wish.clone());
-    fork_namespace::run_inside(fork, async move || start::start(&env, &wish, open_lab).await).await
+    fork_namespace::run_inside(fork, async move || start::start(&env, &wish, if_open).await).await
 }
 
 #[cfg(test)]

@@ -40,6 +40,9 @@ pub struct Graded {
     /// What users notice if it does not pass.
     #[serde(skip)]
     symptoms: Vec<String>,
+    /// Whether a busy computer could explain that it has not passed.
+    #[serde(skip)]
+    is_doubtful: bool,
 }
 
 impl Graded {
@@ -48,12 +51,20 @@ impl Graded {
         let share = (usize::from(check.points) * passed).checked_div(outcomes.len()).unwrap_or(0);
         let got = u16::try_from(share).unwrap_or(check.points);
         let symptoms = check.symptom.iter().cloned().collect();
-        Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes, symptoms }
+        Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes, symptoms, is_doubtful: false }
     }
 
     /// A common check that has not run.
     pub(crate) fn not_tried(what: &str) -> Graded {
-        Graded { what: what.to_owned(), got: 0, of: COMMON_POINTS, stays: true, outcomes: Vec::new(), symptoms: Vec::new() }
+        Graded {
+            what: what.to_owned(),
+            got: 0,
+            of: COMMON_POINTS,
+            stays: true,
+            outcomes: Vec::new(),
+            symptoms: Vec::new(),
+            is_doubtful: false,
+        }
     }
 
     /// A common check that has passed, unless there are symptoms.
@@ -66,6 +77,10 @@ impl Graded {
     /// Gives a common check other points.
     pub(crate) fn worth(self, points: u16) -> Graded {
         Graded { got: if self.has_passed() { points } else { 0 }, of: points, ..self }
+    }
+
+    pub(crate) fn doubtful_if(self, is_doubtful: bool) -> Graded {
+        Graded { is_doubtful, ..self }
     }
 
     /// Gives a common check evidence that says more than its symptoms.
@@ -105,6 +120,11 @@ impl Score {
 
     fn failed(&self) -> impl Iterator<Item = &Graded> {
         self.checks.iter().filter(|graded| !graded.outcomes.is_empty() && !graded.has_passed())
+    }
+
+    /// Whether checks have failed, and a busy computer could explain each of them.
+    pub(crate) fn is_doubtful(&self) -> bool {
+        self.failed().next().is_some() && self.failed().all(|graded| graded.is_doubtful)
     }
 
     /// What users notice, each symptom once. None of them names a cause.
@@ -180,6 +200,15 @@ mod tests {
     use super::super::catalogue::labs;
     use super::*;
     use crate::format::RunOn;
+
+    #[test]
+    fn one_certain_failure_removes_all_doubt() {
+        let failed = |is_doubtful| Graded::unless("x", vec!["y".to_owned()]).doubtful_if(is_doubtful);
+        let passed = || Graded::unless("x", Vec::new());
+        assert!(Score::of(vec![passed(), failed(true), Graded::not_tried("x")]).is_doubtful());
+        assert!(!Score::of(vec![failed(false), failed(true)]).is_doubtful());
+        assert!(!Score::of(vec![passed()]).is_doubtful());
+    }
 
     fn lab() -> Lab {
         let mut lab = labs(None).expect("built in").swap_remove(0);

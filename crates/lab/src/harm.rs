@@ -6,10 +6,16 @@ use ktcw_commands::inspect::verify::{Workload, verify};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::{OpError, apply};
 use ktcw_health::HealthCheck;
+use ktcw_model::cluster_time::sleep;
 use ktcw_model::event::Verdict;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use ktcw_pki::check::CertificateProblem;
+use std::time::Duration;
+
+/// Components restart for a while after a repair, and a busy computer lets single checks time out. So one audit cannot convict.
+const MAX_AUDITS: u32 = 3;
+const PAUSE: Duration = Duration::from_secs(3);
 
 /// What `verify` and the rights of the components show.
 #[derive(Debug, Default)]
@@ -17,6 +23,16 @@ pub(crate) struct Audit {
     pub problems: Vec<Problem>,
     /// What differs from the plan, but does no harm.
     pub notes: Vec<String>,
+    /// Whether the audit before this one has seen one of the problems too.
+    pub is_confirmed: bool,
+}
+
+impl Audit {
+    /// Only a problem that both audits have really seen counts, not a check without an answer.
+    fn confirms(&self, earlier: &Audit) -> bool {
+        let is_seen_by = |audit: &Audit, id: &str| audit.problems.iter().any(|problem| problem.id == id && problem.is_seen);
+        self.problems.iter().any(|problem| problem.is_seen && is_seen_by(earlier, &problem.id))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +42,28 @@ pub(crate) struct Problem {
     /// Says where it is, but not what is wrong, which may be a rest of the lab's own fault.
     pub symptom: String,
     pub evidence: String,
+    /// Whether the check has failed. Otherwise it got no answer.
+    pub is_seen: bool,
+}
+
+/// Audits until no problem is left except the `known` ones, or one is confirmed.
+pub(crate) async fn audit_repair(session: &Session, runner: &ScriptRunner<'_>, known: &[String]) -> Result<Audit, OpError> {
+    let audit_once = async || {
+        let mut found = audit(session, runner).await?;
+        found.problems.retain(|problem| !known.contains(&problem.id));
+        Ok::<_, OpError>(found)
+    };
+    let mut latest = audit_once().await?;
+    for _ in 1..MAX_AUDITS {
+        if latest.problems.is_empty() || latest.is_confirmed {
+            break;
+        }
+        session.env.status("verify finds a new problem; looking whether it lasts");
+        sleep(PAUSE).await;
+        let next = audit_once().await?;
+        latest = Audit { is_confirmed: next.confirms(&latest), ..next };
+    }
+    Ok(latest)
 }
 
 /// Audits a cluster whose lock this process holds.
@@ -35,7 +73,7 @@ pub(crate) async fn audit(session: &Session, runner: &ScriptRunner<'_>) -> Resul
         problems_with_rights(runner),
         apply::edited_files(&session.plan, runner.guest, &session.keyring)
     );
-    let mut audit = Audit { problems: rights, notes: Vec::new() };
+    let mut audit = Audit { problems: rights, ..Audit::default() };
     for check in report?.problems() {
         if is_harmless(check) {
             audit.notes.push(format!(
@@ -59,6 +97,7 @@ fn problem_of(check: &HealthCheck) -> Problem {
         id: format!("{}{place}", check.id),
         symptom: format!("verify finds a new problem under \"{}\"{place}", check.group),
         evidence: format!("{}{place}: {}", check.id, check.summary),
+        is_seen: check.verdict == Verdict::Fail,
     }
 }
 
@@ -102,12 +141,12 @@ fn judge_rights(node: &NodeName, result: Result<ScriptOutput, ScriptError>) -> V
 
 fn administrator(who: &str) -> Problem {
     let symptom = format!("{who} has the rights of an administrator");
-    Problem { id: format!("rights of {who}"), evidence: symptom.clone(), symptom }
+    Problem { id: format!("rights of {who}"), evidence: symptom.clone(), symptom, is_seen: true }
 }
 
 fn unknown_rights(who: &str, why: &str) -> Problem {
     let symptom = format!("the rights of {who} could not be checked");
-    Problem { id: format!("unknown rights of {who}"), evidence: format!("{symptom}: {why}"), symptom }
+    Problem { id: format!("unknown rights of {who}"), evidence: format!("{symptom}: {why}"), symptom, is_seen: false }
 }
 
 #[cfg(test)]
@@ -138,6 +177,17 @@ mod tests {
         assert!(!is_harmless(&HealthCheck { verdict: Verdict::Unknown, ..failed("certs.node", "") }));
         assert!(!is_harmless(&failed("files.secret", "")));
         assert_eq!(problem_of(&copied).symptom, "verify finds a new problem under \"certificates\" on controller-0");
+    }
+
+    #[test]
+    fn only_the_same_failure_in_two_audits_is_confirmed() {
+        let audit =
+            |id, verdict| Audit { problems: vec![problem_of(&HealthCheck { verdict, ..failed(id, "") })], ..Audit::default() };
+        let first = audit("files.secret", Verdict::Fail);
+        assert!(audit("files.secret", Verdict::Fail).confirms(&first));
+        assert!(!audit("pods.dns", Verdict::Fail).confirms(&first));
+        let unanswered = audit("files.secret", Verdict::Unknown);
+        assert!(!unanswered.confirms(&first) && !first.confirms(&unanswered) && !Audit::default().confirms(&first));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::inventory::{self, Depth, Inventory};
 use crate::lookup::refused;
 use crate::reset::{self, Ending};
 use crate::scripts::{ScriptRunner, ensure_all_succeeded};
-use crate::start::{self, OpenLab, Started};
+use crate::start::{self, IfOpen, Started};
 use crate::templates::Placeholders;
 use crate::unattended::unattended;
 use crate::{needs, quick_checks, records, shop};
@@ -34,6 +34,8 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(300);
 /// The pause between two checks.
 const POLL: Duration = Duration::from_secs(3);
+/// How many checks in a row may prove nothing.
+const MAX_CHECKS: u32 = 3;
 /// The timeout for the commands of a solution or a cheat.
 const COMMAND_TIMEOUT_S: u16 = 900;
 /// An object that the controller manager creates as soon as it runs.
@@ -114,7 +116,7 @@ impl Tester<'_> {
 
     async fn prove(&self, entry: &Entry, variant: Option<String>) -> Result<(), OpError> {
         let wish = Wish { choice: Choice::Test(Box::new(entry.clone()), variant), seed: Some(0), delay: None };
-        let started = start::start(&self.quiet, &wish, OpenLab::End).await?;
+        let started = start::start(&self.quiet, &wish, IfOpen::End).await?;
         let lab = &started.open.lab;
         let steps = if lab.is_lesson() { (1..=lab.steps()).map(Some).collect() } else { vec![None] };
         for step in steps {
@@ -153,15 +155,18 @@ impl Tester<'_> {
         Ok(())
     }
 
-    /// A check whose trials have said something about the cluster.
+    /// A check that has said something about the cluster. Like a learner, this repeats one that has not.
     async fn check(&self) -> Result<Report, OpError> {
-        match Box::pin(check::check(&self.quiet)).await? {
-            Checked::Graded(report) => match &report.proved_nothing {
-                Some(why) => Err(OpError::failed(format!("a trial has proved nothing: {why}"))),
-                None => Ok(*report),
-            },
-            Checked::NothingYet(_) => Err(OpError::failed("its faults have not come")),
+        for _ in 0..MAX_CHECKS {
+            let Checked::Graded(report) = Box::pin(check::check(&self.quiet)).await? else {
+                return Err(OpError::failed("its faults have not come"));
+            };
+            match &report.proved_nothing {
+                Some(why) => self.step(&format!("a check has proved nothing: {why}")),
+                None => return Ok(*report),
+            }
         }
+        Err(OpError::failed(format!("{MAX_CHECKS} checks in a row have proved nothing")))
     }
 
     /// `step` is that of a lesson.

@@ -27,8 +27,11 @@ async fn check_shop(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
     }
     // The ledger is read first, so the shop's list must have all its orders.
     let orders = Logbook::load(cluster.dir())?.orders;
-    Ok(match storefront.sample().await.alert() {
-        Some(alert) => vec![Graded::unless(TAKES_ORDERS, vec![alert]), Graded::not_tried(KEEPS_ORDERS)],
+    let sample = storefront.sample().await;
+    Ok(match sample.alert() {
+        Some(alert) => {
+            vec![Graded::unless(TAKES_ORDERS, vec![alert]).doubtful_if(sample.is_only_slow()), Graded::not_tried(KEEPS_ORDERS)]
+        }
         None => vec![Graded::unless(TAKES_ORDERS, Vec::new()), orders_are_kept(&storefront, &orders).await],
     })
 }

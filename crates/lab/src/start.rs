@@ -37,7 +37,7 @@ pub struct Started {
 
 /// What becomes of a lab that is still open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OpenLab {
+pub enum IfOpen {
     /// No other lab starts, as with `lab start`.
     Refuse,
     /// It ends, as with `lab next`.
@@ -50,8 +50,8 @@ pub enum OpenLab {
 /// `Kind::Usage` if the cluster is too small, has no target, or has a snapshot with the name that the lab needs. `Reason::LabOpen` if a lab
 /// is open already. Also the errors of a snapshot. If a fault cannot be injected, the lab stays partly started: another start or
 /// `lab reset` restores the snapshot. If a lab ends, also the errors of [`reset`](crate::reset::reset).
-pub async fn start(env: &Env, wish: &Wish, open_lab: OpenLab) -> Result<Started, OpError> {
-    if open_lab == OpenLab::End && records::load(&Session::open(env)?.dir)?.open.is_some() {
+pub async fn start(env: &Env, wish: &Wish, if_open: IfOpen) -> Result<Started, OpError> {
+    if if_open == IfOpen::End && records::load(&Session::open(env)?.dir)?.open.is_some() {
         Box::pin(replace_open_lab(env, wish)).await
     } else {
         Box::pin(start_from_present_state(env, wish)).await
@@ -263,7 +263,7 @@ async fn open_shop_and_inject(cluster: &mut LabCluster) -> Result<Option<String>
     let context = cluster.context()?;
     let first_orders = async {
         match &storefront {
-            Some(storefront) => customers::open_shop(storefront).await,
+            Some(storefront) => customers::open_shop(storefront, installation::stores(&context.plan)).await,
             None => Ok(Default::default()),
         }
     };
@@ -282,7 +282,7 @@ async fn open_shop_and_inject(cluster: &mut LabCluster) -> Result<Option<String>
     cluster.call_attendant()?;
     inject_faults(cluster, &context).await?;
     Ok(match storefront {
-        Some(storefront) => storefront.sample().await.alert(),
+        Some(storefront) => storefront.page().await,
         None => None,
     })
 }

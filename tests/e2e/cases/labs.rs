@@ -162,8 +162,6 @@ pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &R
         rig.run(&["top", "--once"]).mentions("of the shop's orders have failed in the last minute");
         assert_names_nothing(rig, "kube-proxy-rules", &started);
         assert_eq!(mentions_on_the_host(rig, "kube-proxy-rules"), mentions);
-        rig.run(&["snapshot", "save", "mine", "--force"]).exits(0).mentions("saved despite: the faults of an incident\n");
-        rig.run(&["snapshot", "delete", "mine"]).exits(0);
         rig.run(&["lab", "hint"]).exits(0);
         step("a repair that is not the lab's own");
         let planned = rig.run(&["plan", "--show", "worker-0:/etc/containers/systemd/kube-proxy.container"]).exits(0).out;
@@ -189,6 +187,14 @@ pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &R
     assert_eq!(rig.kubectl("get namespaces -l ktcw-vm/lab -o name").trim(), "");
     assert_eq!(volumes(), 0);
     assert_eq!(rig.snapshots().len(), 1, "only the golden snapshot is left");
+
+    // This comes last, because the probe would count the pause of a save, and the lab does not.
+    step("a save names no failing check");
+    forget_progress(rig);
+    rig.run(&["lab", "start", "--random", "--seed", &seed]).exits(0).mentions("PAGE");
+    rig.run(&["snapshot", "save", "mine", "--force"]).exits(0).mentions("saved despite: the faults of an incident\n");
+    rig.run(&["snapshot", "delete", "mine"]).exits(0);
+    rig.run(&["lab", "reset"]).exits(0);
 }
 
 /// The cluster time that the open lab has counted.

@@ -55,7 +55,7 @@ impl HostHistory {
     }
 
     /// Whether the host took more than half of `period`. That explains a timeout, even a generous one.
-    pub(crate) fn was_starved(&self, period: Gap) -> bool {
+    pub fn was_starved(&self, period: Gap) -> bool {
         self.delay(period) * 2 > period.length()
     }
 }

@@ -16,8 +16,8 @@ use tokio::time::MissedTickBehavior;
 
 /// The time between two orders, which is also the precision of each end of an outage.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The shop has this many orders before the fault, so that their loss shows even if it takes none after it.
-const FIRST_ORDERS: usize = 10;
+/// If the Service chooses between two stores, so many orders miss a given one once in 1,000 times.
+const ORDERS_TO_REACH_EACH_STORE: usize = 10;
 /// After a restore, the shop may need this long to take an order.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -53,10 +53,12 @@ pub(crate) async fn order_forever(storefront: &Storefront, clock: Stopwatch, led
     }
 }
 
-/// Waits until the shop works, and returns a new ledger with the first orders.
-pub(crate) async fn open_shop(storefront: &Storefront) -> Result<Ledger, OpError> {
+/// Waits until the shop works, and returns a new ledger with the first orders. Each store gets one before the fault, so that a loss
+/// shows even if the shop takes no order after it.
+pub(crate) async fn open_shop(storefront: &Storefront, stores: usize) -> Result<Ledger, OpError> {
     let mut ledger = Ledger::with_random_salt();
-    for _ in 0..FIRST_ORDERS {
+    let first_orders = if stores == 1 { 1 } else { ORDERS_TO_REACH_EACH_STORE };
+    for _ in 0..first_orders {
         let Some(number) = ledger.take(&BTreeSet::new()) else { break };
         let text = ledger.text(number);
         wait::retry("the shop to take an order", OPENING_TIMEOUT, || storefront.order(&text)).await.map_err(OpError::failed)?;

@@ -31,6 +31,11 @@ pub(crate) fn lacking(plan: &Plan) -> Option<&'static str> {
     (!plan.addons.iter().any(|addon| addon.name == ADDON)).then_some("the add-on storage for its shop")
 }
 
+/// The number of replicas of `orders`.
+pub(crate) fn stores(plan: &Plan) -> usize {
+    plan.workers().count().min(2)
+}
+
 /// The shop's objects, beginning with the namespace.
 fn objects(plan: &Plan) -> Result<Vec<Value>, OpError> {
     let values = [
@@ -39,7 +44,7 @@ fn objects(plan: &Plan) -> Result<Vec<Value>, OpError> {
         ("orders/order", json!(include_str!("orders/order.sh"))),
         ("orders/list", json!(include_str!("orders/list.sh"))),
         ("image", json!(plan.resolved.image.versions.pause_image())),
-        ("stores", json!(plan.workers().count().min(2))),
+        ("stores", json!(stores(plan))),
         ("port", json!(PORT)),
     ];
     let mut manifest = include_str!("manifest.yaml").to_owned();

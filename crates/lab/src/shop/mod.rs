@@ -8,6 +8,7 @@
 pub(crate) mod customers;
 pub(crate) mod installation;
 pub(crate) mod ledger;
+pub(crate) mod sample;
 pub(crate) mod series;
 pub(crate) mod storefront;
 pub(crate) mod team;

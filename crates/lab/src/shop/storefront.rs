@@ -1,6 +1,7 @@
 //! The customers' way to the shop. Like a load balancer, it sends requests to one node until that accepts no connection.
 
 use super::PORT;
+use super::sample::{Fate, Sample, no_answer};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::select_ok;
@@ -9,7 +10,7 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use ktcw_judge::history::failure::Failure;
-use ktcw_model::cluster_time::{Instant, timeout_at};
+use ktcw_model::cluster_time::{Instant, timeout, timeout_at};
 use ktcw_model::plan::Plan;
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -27,25 +28,14 @@ pub(crate) const SAMPLE: &str = "sample";
 const SAMPLES: u32 = 10;
 /// The next sample waits for an answer, or this long. On a busy computer, a burst would itself make the orders time out.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// A sample waits longer than a customer, to tell a slow order from one that fails.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
+const CHANCES_IF_SLOW: u32 = 2;
 
 pub(crate) struct Storefront {
     /// The shop's port on each node that has Services. There is at least one.
     entrances: Vec<SocketAddr>,
     current: Cell<usize>,
-}
-
-/// How a few orders have fared just now.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Sample {
-    pub percent_failed: u32,
-    pub failure: Option<Failure>,
-}
-
-impl Sample {
-    /// What the shop's alert says, if orders fail.
-    pub(crate) fn alert(&self) -> Option<String> {
-        self.failure.as_ref().map(|failure| format!("{} % of the shop's orders fail ({failure})", self.percent_failed))
-    }
 }
 
 impl Storefront {
@@ -59,51 +49,85 @@ impl Storefront {
 
     /// Succeeds if the shop confirms the order in time.
     pub(crate) async fn order(&self, text: &str) -> Result<(), Failure> {
-        self.get(self.current.get(), &format!("/cgi-bin/order?{text}"), ORDER_TIMEOUT).await.map(drop)
+        self.get(&order_path(text), ORDER_TIMEOUT).await.map(drop)
     }
 
     /// All orders that the shop has, one per line.
     pub(crate) async fn list(&self) -> Result<String, Failure> {
-        self.get(self.current.get(), "/cgi-bin/list", LIST_TIMEOUT).await
+        self.get("/cgi-bin/list", LIST_TIMEOUT).await
     }
 
-    /// Sends a few samples through a node that accepts connections.
+    /// Sends enough samples for a grade. If they were only slow, as on a busy computer, the shop gets another chance.
     pub(crate) async fn sample(&self) -> Sample {
-        let deadline = Instant::now() + ORDER_TIMEOUT;
-        let knocks = (0..self.entrances.len())
-            .map(|entrance| Box::pin(async move { self.connect(entrance, deadline).await.map(|_| entrance) }));
+        let mut sample = self.sample_until(|_| false).await;
+        for _ in 0..CHANCES_IF_SLOW {
+            if !sample.is_only_slow() {
+                break;
+            }
+            sample = self.sample_until(|_| false).await;
+        }
+        sample
+    }
+
+    /// What the first alert of a lab says, if its fault breaks orders. Slow orders page nobody, because a restore causes them too.
+    pub(crate) async fn page(&self) -> Option<String> {
+        let sample = self.sample_until(Sample::looks_well).await;
+        sample.alert().filter(|_| !sample.is_only_slow())
+    }
+
+    /// Sends samples through a node that accepts connections.
+    async fn sample_until(&self, is_enough: fn(&Sample) -> bool) -> Sample {
+        let knocks =
+            (0..self.entrances.len()).map(|entrance| Box::pin(async move { self.connect(entrance).await.map(|_| entrance) }));
         match select_ok(knocks).await {
             Ok((entrance, _)) => self.current.set(entrance),
-            Err(failure) => return Sample { percent_failed: 100, failure: Some(failure) },
+            Err(failure) => return Sample(vec![Fate::Failed(failure)]),
         }
         let mut on_their_way = FuturesUnordered::new();
-        let mut answers = Vec::new();
+        let mut sample = Sample::default();
         for _ in 0..SAMPLES {
-            on_their_way.push(self.order(SAMPLE));
-            answers.extend(timeout_at(Instant::now() + SAMPLE_INTERVAL, on_their_way.next()).await.ok().flatten());
+            on_their_way.push(self.send_sample());
+            sample.0.extend(timeout(SAMPLE_INTERVAL, on_their_way.next()).await.ok().flatten());
+            if on_their_way.is_empty() && is_enough(&sample) {
+                break;
+            }
         }
-        answers.extend(on_their_way.collect::<Vec<_>>().await);
-        let mut failures: Vec<Failure> = answers.into_iter().filter_map(Result::err).collect();
-        Sample { percent_failed: u32::try_from(failures.len()).unwrap_or(SAMPLES) * 100 / SAMPLES, failure: failures.pop() }
+        sample.0.extend(on_their_way.collect::<Vec<_>>().await);
+        sample
     }
 
-    async fn connect(&self, entrance: usize, deadline: Instant) -> Result<TcpStream, Failure> {
-        match timeout_at(deadline, TcpStream::connect(self.entrances[entrance])).await {
+    async fn send_sample(&self) -> Fate {
+        let sent = Instant::now();
+        let answer = self.get(&order_path(SAMPLE), SAMPLE_TIMEOUT).await;
+        match answer {
+            Ok(_) if sent.elapsed() > ORDER_TIMEOUT => Fate::Late,
+            Ok(_) => Fate::Confirmed,
+            Err(failure) => Fate::Failed(failure),
+        }
+    }
+
+    async fn connect(&self, entrance: usize) -> Result<TcpStream, Failure> {
+        match timeout(ORDER_TIMEOUT, TcpStream::connect(self.entrances[entrance])).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(_)) | Err(_) => Err(Failure::application("no connection")),
         }
     }
 
-    async fn get(&self, entrance: usize, path: &str, timeout: Duration) -> Result<String, Failure> {
-        let deadline = Instant::now() + timeout;
-        let stream = self.connect(entrance, deadline).await.inspect_err(|_| {
+    async fn get(&self, path: &str, patience: Duration) -> Result<String, Failure> {
+        let deadline = Instant::now() + patience;
+        let entrance = self.current.get();
+        let stream = self.connect(entrance).await.inspect_err(|_| {
             // Other requests may have moved on from this node already.
             if self.current.get() == entrance {
                 self.current.set((entrance + 1) % self.entrances.len());
             }
         })?;
-        timeout_at(deadline, request(stream, path)).await.map_err(|_| Failure::application("no answer in time"))?
+        timeout_at(deadline, request(stream, path)).await.map_err(|_| no_answer())?
     }
+}
+
+fn order_path(text: &str) -> String {
+    format!("/cgi-bin/order?{text}")
 }
 
 async fn request(stream: TcpStream, path: &str) -> Result<String, Failure> {
@@ -131,13 +155,23 @@ pub(crate) mod tests {
 
     /// A server on loopback that answers the requests with these statuses in turn.
     pub(crate) async fn shop(statuses: &'static [u16]) -> SocketAddr {
+        shop_with_a_slow_start(statuses, 0).await
+    }
+
+    /// Its first `slow` connections get their answer just after a customer has given up.
+    async fn shop_with_a_slow_start(statuses: &'static [u16], slow: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         tokio::spawn(async move {
-            for status in statuses.iter().cycle().take(1000) {
+            for (index, status) in statuses.iter().cycle().take(1000).enumerate() {
                 let (mut stream, _) = listener.accept().await.expect("a connection");
-                let _ = stream.read(&mut [0; 512]).await;
-                let _ = stream.write_all(format!("HTTP/1.0 {status} X\r\n\r\nconfirmed\n").as_bytes()).await;
+                tokio::spawn(async move {
+                    let _ = stream.read(&mut [0; 512]).await;
+                    if index < slow {
+                        tokio::time::sleep(ORDER_TIMEOUT + Duration::from_millis(100)).await;
+                    }
+                    let _ = stream.write_all(format!("HTTP/1.0 {status} X\r\n\r\nconfirmed\n").as_bytes()).await;
+                });
             }
         });
         address
@@ -158,6 +192,17 @@ pub(crate) mod tests {
         assert_eq!(alert(shop(&[200, 503]).await).await.as_deref(), Some("50 % of the shop's orders fail (HTTP 503)"));
         let (_socket, nowhere) = closed();
         assert_eq!(alert(nowhere).await.as_deref(), Some("100 % of the shop's orders fail (no connection)"));
+    }
+
+    #[tokio::test]
+    async fn a_slow_moment_neither_pages_nor_fails_a_grade_but_a_slow_refusal_does_both() {
+        let page = async |statuses| Storefront::at(vec![shop_with_a_slow_start(statuses, 3).await]).page().await;
+        let grade = async |statuses| Storefront::at(vec![shop_with_a_slow_start(statuses, 3).await]).sample().await.alert();
+        let (well_page, well_grade, broken_page, broken_grade) =
+            tokio::join!(page(&[200]), grade(&[200]), page(&[503]), grade(&[503]));
+        assert_eq!((well_page, well_grade), (None, None));
+        assert_eq!(broken_page.as_deref(), Some("100 % of the shop's orders fail (HTTP 503)"));
+        assert_eq!(broken_grade, broken_page);
     }
 
     #[tokio::test]

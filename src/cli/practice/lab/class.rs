@@ -9,12 +9,12 @@ use ktcw_lab::board::{self, Attempt};
 use ktcw_lab::class::{self, Assignment};
 use ktcw_lab::debrief;
 use ktcw_lab::draw::Wish;
-use ktcw_lab::start::OpenLab;
+use ktcw_lab::start::IfOpen;
 use serde_json::json;
 use std::time::Duration;
 
 /// Starts the same lab on each fork, one after the other. Continues after a failure, and fails at the end if there was one.
-pub(super) async fn start(global: &Global, env: &Env, prefix: &str, wish: &Wish, open_lab: OpenLab) -> Result<u8, OpError> {
+pub(super) async fn start(global: &Global, env: &Env, prefix: &str, wish: &Wish, if_open: IfOpen) -> Result<u8, OpError> {
     let forks = class::forks(env, prefix)?;
     let Assignment { wish, served } = class::assign(wish, &forks)?;
     let repeat = format!("to start the same lab on the others, repeat the command with --seed {}", wish.seed.unwrap_or_default());
@@ -31,7 +31,7 @@ pub(super) async fn start(global: &Global, env: &Env, prefix: &str, wish: &Wish,
             return Err(OpError::new(Kind::Interrupted, format!("interrupted before {name}")).hint(repeat));
         }
         render::status(&format!("starting the lab on {name}"));
-        match class::start_on(fork, &wish, open_lab).await {
+        match class::start_on(fork, &wish, if_open).await {
             Ok(started) if global.format == Format::Json => drop(show_start(global, &started)),
             Ok(started) => render::print_line(&format!("{name} has {}: ktcw-vm lab status -c {name}", started.open.title())),
             Err(error) => {

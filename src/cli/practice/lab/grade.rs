@@ -68,7 +68,9 @@ fn text(plan: &Plan, Report { open, score, notes, proved_nothing, finished_step,
     text += &format!("{incident}{}: {} of {} points\n", open.title(), score.got, score.of);
     match (solved, proved_nothing) {
         (Some(solved), _) => text += &result_lines(solved),
-        (None, Some(why)) => text += &format!("a trial has proved nothing, which is not your fault: {why}\nplease check again\n"),
+        (None, Some(why)) => {
+            text += &format!("this check has proved nothing, which is not your fault: {why}\nplease check again\n")
+        }
         (None, None) => text.extend(score.symptoms().iter().map(|symptom| format!("  - {symptom}\n"))),
     }
     const UNSOLVED: status::Commands = &[("hint", "show the next hint"), ("retry", "start again, with the same fault")];

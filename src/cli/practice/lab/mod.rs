@@ -16,7 +16,7 @@ use ktcw_lab::help::{self, Hint, Solution};
 use ktcw_lab::lookup::{all, found, open_or_found};
 use ktcw_lab::proof::{self, Proof, Scope};
 use ktcw_lab::reset::{Closed, Ended, Ending, reset};
-use ktcw_lab::start::{self, OpenLab, Started};
+use ktcw_lab::start::{self, IfOpen, Started};
 use ktcw_lab::templates::Placeholders;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -26,8 +26,8 @@ pub(crate) async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> 
     let env = &global.env()?;
     match &args.command {
         LabCommand::List(args) => list::list(global, args, labs),
-        LabCommand::Start(choice) => start_lab(global, env, choice, labs, OpenLab::Refuse).await,
-        LabCommand::Next(choice) => start_lab(global, env, choice, labs, OpenLab::End).await,
+        LabCommand::Start(choice) => start_lab(global, env, choice, labs, IfOpen::Refuse).await,
+        LabCommand::Next(choice) => start_lab(global, env, choice, labs, IfOpen::End).await,
         LabCommand::Board(args) => class::board(global, env, args),
         LabCommand::Forget(args) => class::forget(global, env, args),
         LabCommand::Retry => Ok(show_start(global, &Box::pin(start::retry(env)).await?)),
@@ -41,11 +41,11 @@ pub(crate) async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> 
     }
 }
 
-async fn start_lab(global: &Global, env: &Env, args: &LabChoice, labs: Option<&Path>, open_lab: OpenLab) -> Result<u8, OpError> {
+async fn start_lab(global: &Global, env: &Env, args: &LabChoice, labs: Option<&Path>, if_open: IfOpen) -> Result<u8, OpError> {
     let wish = wish(env, args, labs)?;
     match &args.class.prefix {
-        Some(prefix) => class::start(global, env, prefix, &wish, open_lab).await,
-        None => Ok(show_start(global, &start::start(env, &wish, open_lab).await?)),
+        Some(prefix) => class::start(global, env, prefix, &wish, if_open).await,
+        None => Ok(show_start(global, &start::start(env, &wish, if_open).await?)),
     }
 }
 

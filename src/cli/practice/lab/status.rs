@@ -108,15 +108,11 @@ pub(super) fn text(session: &Session, open: &Open<Lab>, news: Option<String>) ->
     let mut text = briefing::heading(open) + "\n";
     text.extend(news.map(|news| format!("{news}\n")));
     text.extend(story(open).map(|story| format!("\n{}\n", paragraph(story))));
-    if let Some(node) = session.plan.control_planes().next().filter(|_| open.baseline.has_shop) {
-        let sample = format!("http://{}:{}/cgi-bin/order?sample", node.ip, shop::PORT);
-        // From this computer, a fork's addresses lead to the original.
-        let via = if session.plan.resolved.fork_of.is_some() {
-            format!("ktcw-vm ssh {} -c {cluster} -- ", node.name)
-        } else {
-            String::new()
-        };
-        text += &format!("\nThe shop is in the namespace {}. To try it: {via}curl '{sample}'\n", shop::NAMESPACE);
+    if let Some(node) = session.plan.workers().next().filter(|_| open.baseline.has_shop) {
+        // The learner's shell may not reach the nodes of a fork, or those of a private libvirt.
+        let order =
+            format!("ktcw-vm ssh {} -c {cluster} -- curl -sS '{}:{}/cgi-bin/order?sample'", node.name, node.ip, shop::PORT);
+        text += &format!("\nThe shop is in the namespace {}. To send an order:\n  {order}\n", shop::NAMESPACE);
     }
     text += &step_text(&session.plan, open);
     for (number, hint) in (1..).zip(briefing::shown_hints(&session.plan, open)) {

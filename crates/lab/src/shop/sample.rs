@@ -1,0 +1,61 @@
+//! Judges how a few orders have fared just now.
+
+use ktcw_judge::history::failure::Failure;
+
+/// So many confirmed orders are enough to send no page. A grade needs more.
+const GLANCE: usize = 4;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Confirmed,
+    /// The shop has confirmed the order, but a customer would have given up.
+    Late,
+    Failed(Failure),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Sample(pub Vec<Fate>);
+
+/// The failure of an order for which the customer has waited in vain.
+pub(super) fn no_answer() -> Failure {
+    Failure::application("no answer in time")
+}
+
+impl Sample {
+    /// What the shop's alert says, if orders fail or are late.
+    pub(crate) fn alert(&self) -> Option<String> {
+        let lost = self.0.iter().filter(|fate| **fate != Fate::Confirmed).count();
+        let why = self.last_failure().cloned().unwrap_or_else(no_answer);
+        (lost > 0).then(|| format!("{} % of the shop's orders fail ({why})", lost * 100 / self.0.len()))
+    }
+
+    /// Whether the shop has confirmed every order, but some too late. A busy computer can cause that.
+    pub(crate) fn is_only_slow(&self) -> bool {
+        self.0.contains(&Fate::Late) && self.last_failure().is_none()
+    }
+
+    pub(super) fn looks_well(&self) -> bool {
+        self.0.len() >= GLANCE && self.last_failure().is_none()
+    }
+
+    fn last_failure(&self) -> Option<&Failure> {
+        self.0.iter().rev().find_map(|fate| match fate {
+            Fate::Failed(failure) => Some(failure),
+            Fate::Confirmed | Fate::Late => None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_order_counts_as_failed_but_only_a_real_failure_is_certain() {
+        let slow = Sample(vec![Fate::Confirmed, Fate::Late]);
+        assert_eq!(slow.alert().as_deref(), Some("50 % of the shop's orders fail (no answer in time)"));
+        assert!(slow.is_only_slow());
+        assert!(!Sample(vec![Fate::Late, Fate::Failed(no_answer())]).is_only_slow());
+        assert!(!Sample(vec![Fate::Confirmed]).is_only_slow());
+    }
+}
