@@ -25,10 +25,10 @@ use tokio::task::JoinSet;
 
 pub mod state;
 
-/// How often a member is asked for its status.
-const ETCD_INTERVAL: Duration = Duration::from_millis(500);
-/// The same during a fault or an election, which takes about a second.
-const QUICK_ETCD_INTERVAL: Duration = Duration::from_millis(250);
+/// Without a fault or an election, etcd, the API servers and libvirt get this many times their interval.
+const CALM_FACTOR: u32 = 2;
+/// How often a member is asked for its status. An election takes about a second.
+const ETCD_INTERVAL: Duration = Duration::from_millis(250);
 /// The list of members changes seldom, so it is read only this often.
 const MEMBER_LIST_INTERVAL: Duration = Duration::from_secs(2);
 const API_INTERVAL: Duration = Duration::from_secs(1);
@@ -206,19 +206,19 @@ impl Poller {
 
     fn interval(&self, source: Source) -> Duration {
         match source {
-            Source::Etcd(_) if self.may_elect_soon() => QUICK_ETCD_INTERVAL,
-            Source::Etcd(_) => ETCD_INTERVAL,
-            Source::ApiServer(_) => API_INTERVAL,
+            Source::Etcd(_) => self.longer_if_calm(ETCD_INTERVAL),
+            Source::ApiServer(_) => self.longer_if_calm(API_INTERVAL),
             Source::Readiness(_) | Source::Vitals(_) => SSH_INTERVAL,
             Source::Leases => LEASE_INTERVAL,
-            Source::Libvirt => cluster_time::from_host(LIBVIRT_INTERVAL),
+            Source::Libvirt => self.longer_if_calm(cluster_time::from_host(LIBVIRT_INTERVAL)),
             Source::Records => cluster_time::from_host(RECORDS_INTERVAL),
         }
     }
 
-    fn may_elect_soon(&self) -> bool {
+    fn longer_if_calm(&self, interval: Duration) -> Duration {
         let seen = self.seen();
-        !seen.faults.is_empty() || seen.leader().is_none()
+        let is_calm = seen.faults.is_empty() && seen.leader().is_some();
+        if is_calm { interval * CALM_FACTOR } else { interval }
     }
 
     fn running(&self, index: usize) -> Option<&NodePlan> {
@@ -266,7 +266,8 @@ impl Poller {
 
     /// Returns the member's answer, and when its list of members was read.
     async fn ask_etcd(&self, node: &NodePlan) -> Option<(Answer, Instant)> {
-        let last = locked(&self.members).get(&node.name).filter(|(_, listed)| listed.elapsed() < MEMBER_LIST_INTERVAL).cloned();
+        let max_age = self.longer_if_calm(MEMBER_LIST_INTERVAL);
+        let last = locked(&self.members).get(&node.name).filter(|(_, listed)| listed.elapsed() < max_age).cloned();
         match last {
             Some((answer, listed)) => {
                 let status = self.observer.links().get(&node.name)?.status(TIMEOUT).await.ok()?;
