@@ -177,6 +177,10 @@ fn pick<'a>(
     if labs.len() > 1 {
         labs.retain(|entry| ending.is_none_or(|ending| ending.name != entry.lab.name));
     }
+    let is_new = |entry: &&Entry| !progress.0.contains_key(&entry.lab.name);
+    if labs.iter().any(is_new) {
+        labs.retain(is_new);
+    }
     if pool.order == Order::EasiestFirst {
         let easiest = labs.iter().map(|entry| entry.lab.level).min();
         labs.retain(|entry| Some(entry.lab.level) == easiest);
@@ -255,6 +259,10 @@ mod tests {
         assert_eq!(Vec::from_iter(names(&records, 1)), ["full-disk"]);
         let solved = Open { solved: Some(Timestamp::UNIX_EPOCH), ..drawn(&wish, &records, 1, 0).expect("a lab") };
         assert!(!solved.baseline.has_shop);
+        let given_up = Open { solved: None, ..solved.clone() }.result(Timestamp::UNIX_EPOCH);
+        records.done.insert(solved.lab.name.clone(), given_up);
+        assert_eq!(Vec::from_iter(names(&records, 3)), ["lost-quorum"], "one that is new comes first");
+        assert_eq!(Vec::from_iter(names(&records, 1)), ["full-disk"]);
         records.done.insert(solved.lab.name.clone(), solved.result(Timestamp::UNIX_EPOCH));
         assert_eq!(Vec::from_iter(names(&records, 3)), ["lost-quorum"]);
         let refusals = [wish.clone(), random(None, Some(Topic::Workloads), 0)]

@@ -3,7 +3,7 @@
 use crate::cli::args::{Format, Global, LabList};
 use crate::cli::{exit, render};
 use ktcw_engine::OpError;
-use ktcw_engine::records::lab::{Done, Progress};
+use ktcw_engine::records::lab::{Done, Open, Progress};
 use ktcw_lab::format::Lab;
 use ktcw_lab::needs::{self, Lack};
 use ktcw_lab::sections::{self, Section};
@@ -14,6 +14,8 @@ use std::path::Path;
 /// A lab, and where the learner stands with it.
 struct Row<'a> {
     lab: &'a Lab,
+    /// There is none during a blind incident, whose alert would lead from the title to the name.
+    title: Option<&'a str>,
     done: Option<&'a Done>,
     lack: Option<Lack>,
     is_open: bool,
@@ -29,9 +31,11 @@ pub(super) fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Resu
     let entries = lookup::all(labs)?;
     let (lab_records, plan) = lookup::known(&env)?;
     let progress = Progress::of(&env.state_dir, &env.cluster)?;
+    let is_blind = lab_records.open.as_ref().is_some_and(Open::is_blind);
     let open = lab_records.open.filter(|open| !open.is_blind()).map(|open| open.lab.name);
     let rows = entries.iter().map(|entry| Row {
         lab: &entry.lab,
+        title: (!is_blind).then_some(&entry.lab.title),
         done: progress.0.get(&entry.lab.name),
         lack: plan.as_ref().and_then(|plan| needs::lacking(&entry.lab, plan)),
         is_open: open.as_ref() == Some(&entry.lab.name),
@@ -51,7 +55,8 @@ fn text(mut rows: Vec<Row<'_>>) -> String {
         let solved = rows.iter().filter(|row| row.done.is_some_and(|done| done.solved)).count();
         text += &format!("{}: {solved} of {} solved\n", Section::of(rows[0].lab), rows.len());
         for row in rows {
-            let Lab { name, level, minutes, title, .. } = row.lab;
+            let Lab { name, level, minutes, .. } = row.lab;
+            let title = row.title.unwrap_or("(hidden during an incident)");
             text += &format!("  {name:name_width$}  {:12}  {minutes:3} min  {title}\n", level.to_string());
             text.extend(row.standing().map(|standing| format!("    └ {standing}\n")));
         }
@@ -72,9 +77,9 @@ impl Row<'_> {
     }
 
     fn json(&self) -> Value {
-        let Row { lab, done, lack, is_open } = self;
+        let Row { lab, title, done, lack, is_open } = self;
         json!({
-            "name": lab.name, "title": lab.title, "topic": lab.topic, "level": lab.level, "minutes": lab.minutes,
+            "name": lab.name, "title": title, "topic": lab.topic, "level": lab.level, "minutes": lab.minutes,
             "is_lesson": lab.is_lesson(), "needs": lab.needs, "lacking": lack.as_ref().map(|lack| &lack.what),
             "provided_by": lack.as_ref().and_then(|lack| lack.command.as_ref()), "done": done, "open": is_open,
         })
