@@ -120,7 +120,8 @@ async fn grade(cluster: &mut LabCluster, report: &mut Report) -> Result<(), OpEr
     let mut graded = grade_present_state(cluster, report).await?;
     let present = Score::of(graded.clone());
     if present.is_doubtful() && meter.history().was_starved(Gap { from: At::ZERO, to: clock.now() }) {
-        report.proved_nothing = Some(format!("this computer was busy, which can explain that {}", present.symptoms().join("; ")));
+        report.proved_nothing =
+            Some(format!("this computer was overloaded, which can explain this: {}", present.symptoms().join("; ")));
     }
     drop(meter);
 
@@ -158,8 +159,9 @@ async fn grade_present_state(cluster: &LabCluster, report: &mut Report) -> Resul
     cluster.env().status(&format!("{good_news}; verifying the rest of the cluster"));
     let guests = cluster.session().guests()?;
     let audit = harm::audit_repair(cluster.session(), &cluster.runner(&*guests)?, &baseline.known_problems).await?;
+    let is_doubtful = !audit.has_certain_harm();
     let (symptoms, evidence) = audit.problems.into_iter().map(|problem| (problem.symptom, problem.evidence)).unzip();
-    graded.push(Graded::unless(HARMLESS, symptoms).with_evidence(evidence).doubtful_if(!audit.is_confirmed));
+    graded.push(Graded::unless(HARMLESS, symptoms).with_evidence(evidence).doubtful_if(is_doubtful));
     report.notes = audit.notes;
     Ok(graded)
 }

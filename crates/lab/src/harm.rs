@@ -13,7 +13,7 @@ use ktcw_model::spec::NodeName;
 use ktcw_pki::check::CertificateProblem;
 use std::time::Duration;
 
-/// Components restart for a while after a repair, and a busy computer lets single checks time out. So one audit cannot convict.
+/// Components restart for a while after a repair, and a busy computer lets checks time out. So a repair gets this many audits.
 const MAX_AUDITS: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(3);
 
@@ -23,15 +23,12 @@ pub(crate) struct Audit {
     pub problems: Vec<Problem>,
     /// What differs from the plan, but does no harm.
     pub notes: Vec<String>,
-    /// Whether the audit before this one has seen one of the problems too.
-    pub is_confirmed: bool,
 }
 
 impl Audit {
-    /// Only a problem that both audits have really seen counts, not a check without an answer.
-    fn confirms(&self, earlier: &Audit) -> bool {
-        let is_seen_by = |audit: &Audit, id: &str| audit.problems.iter().any(|problem| problem.id == id && problem.is_seen);
-        self.problems.iter().any(|problem| problem.is_seen && is_seen_by(earlier, &problem.id))
+    /// Whether neither time nor a quieter computer could let the repair pass.
+    pub(crate) fn has_certain_harm(&self) -> bool {
+        self.problems.iter().any(|problem| problem.is_certain)
     }
 }
 
@@ -42,39 +39,33 @@ pub(crate) struct Problem {
     /// Says where it is, but not what is wrong, which may be a rest of the lab's own fault.
     pub symptom: String,
     pub evidence: String,
-    /// Whether the check has failed. Otherwise it got no answer.
-    pub is_seen: bool,
+    /// Whether it cannot be the effect of a slow or restarting cluster.
+    pub is_certain: bool,
 }
 
-/// Audits until no problem is left except the `known` ones, or one is confirmed.
+/// Audits until no problem is left except the `known` ones, or one is certain.
 pub(crate) async fn audit_repair(session: &Session, runner: &ScriptRunner<'_>, known: &[String]) -> Result<Audit, OpError> {
-    let audit_once = async || {
+    let mut audits = 0;
+    loop {
         let mut found = audit(session, runner).await?;
         found.problems.retain(|problem| !known.contains(&problem.id));
-        Ok::<_, OpError>(found)
-    };
-    let mut latest = audit_once().await?;
-    for _ in 1..MAX_AUDITS {
-        if latest.problems.is_empty() || latest.is_confirmed {
-            break;
+        audits += 1;
+        if found.problems.is_empty() || found.has_certain_harm() || audits == MAX_AUDITS {
+            return Ok(found);
         }
         session.env.status("verify finds a new problem; looking whether it lasts");
         sleep(PAUSE).await;
-        let next = audit_once().await?;
-        latest = Audit { is_confirmed: next.confirms(&latest), ..next };
     }
-    Ok(latest)
 }
 
 /// Audits a cluster whose lock this process holds.
 pub(crate) async fn audit(session: &Session, runner: &ScriptRunner<'_>) -> Result<Audit, OpError> {
-    let (report, rights, edited) = tokio::join!(
-        Box::pin(verify(&session.env, Workload::Run)),
-        problems_with_rights(runner),
-        apply::edited_files(&session.plan, runner.guest, &session.keyring)
-    );
-    let mut audit = Audit { problems: rights, ..Audit::default() };
-    for check in report?.problems() {
+    let (rights, edited) =
+        tokio::join!(problems_with_rights(runner), apply::edited_files(&session.plan, runner.guest, &session.keyring));
+    // This runs alone, because more load could make it fail on a small computer.
+    let report = Box::pin(verify(&session.env, Workload::Run)).await?;
+    let mut audit = Audit { problems: rights, notes: Vec::new() };
+    for check in report.problems() {
         if is_harmless(check) {
             audit.notes.push(format!(
                 "{}{}",
@@ -97,8 +88,13 @@ fn problem_of(check: &HealthCheck) -> Problem {
         id: format!("{}{place}", check.id),
         symptom: format!("verify finds a new problem under \"{}\"{place}", check.group),
         evidence: format!("{}{place}: {}", check.id, check.summary),
-        is_seen: check.verdict == Verdict::Fail,
+        is_certain: check.verdict == Verdict::Fail && reads_files(check),
     }
+}
+
+/// A slow cluster can fail every other check: servers become unready, leases are lost, and pods start late.
+fn reads_files(check: &HealthCheck) -> bool {
+    check.id.starts_with("files.") || check.id.starts_with("certs.")
 }
 
 /// Whether a check fails only because a correct repair was made by hand: a clock that is set to the second, or a certificate for a new
@@ -141,12 +137,12 @@ fn judge_rights(node: &NodeName, result: Result<ScriptOutput, ScriptError>) -> V
 
 fn administrator(who: &str) -> Problem {
     let symptom = format!("{who} has the rights of an administrator");
-    Problem { id: format!("rights of {who}"), evidence: symptom.clone(), symptom, is_seen: true }
+    Problem { id: format!("rights of {who}"), evidence: symptom.clone(), symptom, is_certain: true }
 }
 
 fn unknown_rights(who: &str, why: &str) -> Problem {
     let symptom = format!("the rights of {who} could not be checked");
-    Problem { id: format!("unknown rights of {who}"), evidence: format!("{symptom}: {why}"), symptom, is_seen: false }
+    Problem { id: format!("unknown rights of {who}"), evidence: format!("{symptom}: {why}"), symptom, is_certain: false }
 }
 
 #[cfg(test)]
@@ -180,14 +176,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_failure_in_two_audits_is_confirmed() {
-        let audit =
-            |id, verdict| Audit { problems: vec![problem_of(&HealthCheck { verdict, ..failed(id, "") })], ..Audit::default() };
-        let first = audit("files.secret", Verdict::Fail);
-        assert!(audit("files.secret", Verdict::Fail).confirms(&first));
-        assert!(!audit("pods.dns", Verdict::Fail).confirms(&first));
-        let unanswered = audit("files.secret", Verdict::Unknown);
-        assert!(!unanswered.confirms(&first) && !first.confirms(&unanswered) && !Audit::default().confirms(&first));
+    fn only_what_is_stored_or_granted_is_certain_harm() {
+        let is_certain = |id, verdict| problem_of(&HealthCheck { verdict, ..failed(id, "") }).is_certain;
+        for id in ["files.secret", "certs.node"] {
+            assert!(is_certain(id, Verdict::Fail) && !is_certain(id, Verdict::Unknown), "{id}");
+        }
+        for id in ["apiserver.ready", "units.failed", "pods.dns", "etcd.write"] {
+            assert!(!is_certain(id, Verdict::Fail), "{id}");
+        }
+        assert!(administrator("kubelet").is_certain && !unknown_rights("kubelet", "").is_certain);
     }
 
     #[test]

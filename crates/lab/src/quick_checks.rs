@@ -16,33 +16,44 @@ pub(crate) async fn run(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
     let open = cluster.open()?;
     let guests = cluster.session().guests()?;
     let runner = cluster.runner(&*guests)?;
-    let (outcomes, of_shop) = tokio::join!(runner.run_checks(open), check_shop(cluster));
-    Ok([grade::own_checks(open, outcomes), of_shop?].concat())
-}
-
-async fn check_shop(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
-    let Some(storefront) = cluster.storefront() else { return Ok(Vec::new()) };
-    if lesson::has_steps_ahead(cluster.open()?) {
-        return Ok(vec![Graded::not_tried(TAKES_ORDERS), Graded::not_tried(KEEPS_ORDERS)]);
+    let Some(storefront) = cluster.storefront() else { return Ok(grade::own_checks(open, runner.run_checks(open).await)) };
+    if lesson::has_steps_ahead(open) {
+        let of_shop = vec![Graded::not_tried(TAKES_ORDERS), Graded::not_tried(KEEPS_ORDERS)];
+        return Ok([grade::own_checks(open, runner.run_checks(open).await), of_shop].concat());
     }
     // The ledger is read first, so the shop's list must have all its orders.
     let orders = Logbook::load(cluster.dir())?.orders;
-    let sample = storefront.sample().await;
-    Ok(match sample.alert() {
-        Some(alert) => {
-            vec![Graded::unless(TAKES_ORDERS, vec![alert]).doubtful_if(sample.is_only_slow()), Graded::not_tried(KEEPS_ORDERS)]
+    let (outcomes, sample) = tokio::join!(runner.run_checks(open), storefront.sample());
+    let mut graded = grade::own_checks(open, outcomes);
+    let mut alert = sample.alert();
+    let looks_repaired = graded.iter().all(Graded::has_passed);
+    // A cluster that is still broken gets its answer without this wait.
+    if alert.is_some() && looks_repaired {
+        cluster.env().status("orders fail; looking whether that lasts");
+        if storefront.recovers().await {
+            alert = None;
         }
-        None => vec![Graded::unless(TAKES_ORDERS, Vec::new()), orders_are_kept(&storefront, &orders).await],
-    })
+    }
+    graded.extend(match alert {
+        Some(alert) => [Graded::unless(TAKES_ORDERS, vec![alert]).doubtful_if(looks_repaired), Graded::not_tried(KEEPS_ORDERS)],
+        None => [Graded::unless(TAKES_ORDERS, Vec::new()), orders_are_kept(&storefront, &orders).await],
+    });
+    Ok(graded)
 }
 
 pub(crate) async fn orders_are_kept(storefront: &Storefront, orders: &Ledger) -> Graded {
-    let symptom = match storefront.list().await.map(|list| orders.count_missing(&list)) {
+    let count_missing = async || storefront.list().await.map(|list| orders.count_missing(&list));
+    // The list leaves out a store that is slow for a moment.
+    let listed = match count_missing().await {
+        Ok(0) => Ok(0),
+        Ok(_) | Err(_) => count_missing().await,
+    };
+    let symptom = match &listed {
         Ok(0) => None,
         Ok(missing) => {
             Some(format!("the shop no longer has {missing} of its {}", counted(orders.required().count(), "confirmed order")))
         }
         Err(failure) => Some(format!("the shop cannot list its orders ({failure})")),
     };
-    Graded::unless(KEEPS_ORDERS, symptom.into_iter().collect())
+    Graded::unless(KEEPS_ORDERS, symptom.into_iter().collect()).doubtful_if(listed.is_err())
 }

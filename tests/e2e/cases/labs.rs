@@ -79,9 +79,12 @@ fn await_solved(rig: &Rig) -> Value {
     last
 }
 
-/// Checks until this is the lab's symptom. No check may pass meanwhile.
+/// Checks until this is the lab's symptom. No check may pass meanwhile, but one may prove nothing.
 fn await_symptom(rig: &Rig, part: &str) {
-    eventually(part, PATIENCE, || rig.run(&["lab", "check"]).exits(3).out.contains(part));
+    eventually(part, PATIENCE, || {
+        let check = rig.run(&["lab", "check"]);
+        check.code != 4 && check.exits(3).out.contains(part)
+    });
 }
 
 /// Orders a sample with curl until `is_over`, and returns for how long that has failed, in cluster time.
@@ -162,6 +165,7 @@ pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &R
         rig.run(&["top", "--once"]).mentions("of the shop's orders have failed in the last minute");
         assert_names_nothing(rig, "kube-proxy-rules", &started);
         assert_eq!(mentions_on_the_host(rig, "kube-proxy-rules"), mentions);
+        assert!(rig.run_json(&["lab", "list"]).exits(0).json()[0]["title"].is_null());
         rig.run(&["lab", "hint"]).exits(0);
         step("a repair that is not the lab's own");
         let planned = rig.run(&["plan", "--show", "worker-0:/etc/containers/systemd/kube-proxy.container"]).exits(0).out;

@@ -29,13 +29,18 @@ impl Sample {
         (lost > 0).then(|| format!("{} % of the shop's orders fail ({why})", lost * 100 / self.0.len()))
     }
 
-    /// Whether the shop has confirmed every order, but some too late. A busy computer can cause that.
-    pub(crate) fn is_only_slow(&self) -> bool {
-        self.0.contains(&Fate::Late) && self.last_failure().is_none()
+    /// Whether an order has failed or was late.
+    pub(super) fn has_loss(&self) -> bool {
+        self.0.iter().any(|fate| *fate != Fate::Confirmed)
+    }
+
+    /// A late order is no failure here, because the shop has confirmed it.
+    pub(super) fn has_failure(&self) -> bool {
+        self.last_failure().is_some()
     }
 
     pub(super) fn looks_well(&self) -> bool {
-        self.0.len() >= GLANCE && self.last_failure().is_none()
+        self.0.len() >= GLANCE && !self.has_failure()
     }
 
     fn last_failure(&self) -> Option<&Failure> {
@@ -51,11 +56,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_order_counts_as_failed_but_only_a_real_failure_is_certain() {
+    fn a_late_order_is_lost_to_the_customer_but_is_no_failure_of_the_shop() {
         let slow = Sample(vec![Fate::Confirmed, Fate::Late]);
         assert_eq!(slow.alert().as_deref(), Some("50 % of the shop's orders fail (no answer in time)"));
-        assert!(slow.is_only_slow());
-        assert!(!Sample(vec![Fate::Late, Fate::Failed(no_answer())]).is_only_slow());
-        assert!(!Sample(vec![Fate::Confirmed]).is_only_slow());
+        assert!(slow.has_loss() && !slow.has_failure());
+        assert!(Sample(vec![Fate::Late, Fate::Failed(no_answer())]).has_failure());
+        assert_eq!(Sample(vec![Fate::Confirmed]).alert(), None);
     }
 }

@@ -10,7 +10,7 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use ktcw_judge::history::failure::Failure;
-use ktcw_model::cluster_time::{Instant, timeout, timeout_at};
+use ktcw_model::cluster_time::{Instant, sleep, timeout, timeout_at};
 use ktcw_model::plan::Plan;
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -30,7 +30,8 @@ const SAMPLES: u32 = 10;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// A sample waits longer than a customer, to tell a slow order from one that fails.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
-const CHANCES_IF_SLOW: u32 = 2;
+const CHANCES_TO_RECOVER: u32 = 3;
+const RECOVERY_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) struct Storefront {
     /// The shop's port on each node that has Services. There is at least one.
@@ -57,26 +58,32 @@ impl Storefront {
         self.get("/cgi-bin/list", LIST_TIMEOUT).await
     }
 
-    /// Sends enough samples for a grade. If they were only slow, as on a busy computer, the shop gets another chance.
+    /// Sends enough samples for a grade.
     pub(crate) async fn sample(&self) -> Sample {
-        let mut sample = self.sample_until(|_| false).await;
-        for _ in 0..CHANCES_IF_SLOW {
-            if !sample.is_only_slow() {
-                break;
+        self.sample_until(SAMPLES, |_| false).await
+    }
+
+    /// Whether a shop that has failed its sample works now. More tries need more samples, or a broken replica would slip through.
+    pub(crate) async fn recovers(&self) -> bool {
+        for _ in 0..CHANCES_TO_RECOVER {
+            sleep(RECOVERY_PAUSE).await;
+            if self.sample_until(2 * SAMPLES, Sample::has_loss).await.alert().is_none() {
+                return true;
             }
-            sample = self.sample_until(|_| false).await;
         }
-        sample
+        false
     }
 
-    /// What the first alert of a lab says, if its fault breaks orders. Slow orders page nobody, because a restore causes them too.
+    /// What the first alert of a lab says, if its fault breaks orders. A restore or a rollout may stall the shop on a busy computer, so
+    /// a second sample must fail too.
     pub(crate) async fn page(&self) -> Option<String> {
-        let sample = self.sample_until(Sample::looks_well).await;
-        sample.alert().filter(|_| !sample.is_only_slow())
+        let first = self.sample_until(SAMPLES, Sample::looks_well).await;
+        let is_lasting = first.has_failure() && self.sample_until(SAMPLES, Sample::has_failure).await.has_failure();
+        first.alert().filter(|_| is_lasting)
     }
 
-    /// Sends samples through a node that accepts connections.
-    async fn sample_until(&self, is_enough: fn(&Sample) -> bool) -> Sample {
+    /// Sends up to `count` samples through a node that accepts connections.
+    async fn sample_until(&self, count: u32, is_enough: fn(&Sample) -> bool) -> Sample {
         let knocks =
             (0..self.entrances.len()).map(|entrance| Box::pin(async move { self.connect(entrance).await.map(|_| entrance) }));
         match select_ok(knocks).await {
@@ -85,10 +92,10 @@ impl Storefront {
         }
         let mut on_their_way = FuturesUnordered::new();
         let mut sample = Sample::default();
-        for _ in 0..SAMPLES {
+        for _ in 0..count {
             on_their_way.push(self.send_sample());
             sample.0.extend(timeout(SAMPLE_INTERVAL, on_their_way.next()).await.ok().flatten());
-            if on_their_way.is_empty() && is_enough(&sample) {
+            if is_enough(&sample) {
                 break;
             }
         }
@@ -195,14 +202,22 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_moment_neither_pages_nor_fails_a_grade_but_a_slow_refusal_does_both() {
-        let page = async |statuses| Storefront::at(vec![shop_with_a_slow_start(statuses, 3).await]).page().await;
-        let grade = async |statuses| Storefront::at(vec![shop_with_a_slow_start(statuses, 3).await]).sample().await.alert();
-        let (well_page, well_grade, broken_page, broken_grade) =
-            tokio::join!(page(&[200]), grade(&[200]), page(&[503]), grade(&[503]));
-        assert_eq!((well_page, well_grade), (None, None));
-        assert_eq!(broken_page.as_deref(), Some("100 % of the shop's orders fail (HTTP 503)"));
-        assert_eq!(broken_grade, broken_page);
+    async fn only_failures_that_last_send_a_page() {
+        let page = async |statuses, slow| Storefront::at(vec![shop_with_a_slow_start(statuses, slow).await]).page().await;
+        const STALL: [u16; 40] = {
+            let mut statuses = [200; 40];
+            (statuses[1], statuses[2]) = (503, 503);
+            statuses
+        };
+        let (slow, stalled, broken) = tokio::join!(page(&[200], 3), page(&STALL, 0), page(&[503], 3));
+        assert_eq!((slow, stalled), (None, None));
+        assert_eq!(broken.as_deref(), Some("100 % of the shop's orders fail (HTTP 503)"));
+    }
+
+    #[tokio::test]
+    async fn a_shop_recovers_from_a_slow_moment_but_not_with_a_broken_replica() {
+        let recovers = async |statuses, slow| Storefront::at(vec![shop_with_a_slow_start(statuses, slow).await]).recovers().await;
+        assert_eq!(tokio::join!(recovers(&[200], 2), recovers(&[200, 200, 200, 200, 200, 503], 0)), (true, false));
     }
 
     #[tokio::test]
