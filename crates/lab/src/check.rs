@@ -10,16 +10,16 @@ use crate::format::Lab;
 use crate::grade::{Graded, Score, finishes_step};
 use crate::logbook::Logbook;
 use crate::lookup::refused;
+use crate::overload::OverloadWatch;
+use crate::quick_checks::{self, Looks};
 use crate::trial::{self, Outcome};
-use crate::{harm, lesson, quick_checks, records};
+use crate::{harm, lesson, records};
 use jiff::Timestamp;
-use ktcw_drill::workload::host::{HostMeter, of_this_computer};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::records::lab::{Done, Open, Phase, Refused};
 use ktcw_engine::{Env, OpError};
-use ktcw_fault::model::clock::{At, Clock, Gap};
 use std::path::PathBuf;
 
 const HARMLESS: &str = "the repair has harmed nothing";
@@ -115,15 +115,14 @@ pub(crate) fn lock(env: &Env) -> Result<LabCluster, OpError> {
 
 /// Runs the stages, and puts their results into the report.
 async fn grade(cluster: &mut LabCluster, report: &mut Report) -> Result<(), OpError> {
-    let clock = Clock::start();
-    let meter = HostMeter::start(of_this_computer(Vec::new()), clock);
+    let overload = OverloadWatch::start();
     let mut graded = grade_present_state(cluster, report).await?;
     let present = Score::of(graded.clone());
-    if present.is_doubtful() && meter.history().was_starved(Gap { from: At::ZERO, to: clock.now() }) {
+    if present.is_doubtful() && overload.has_prevailed() {
         report.proved_nothing =
             Some(format!("this computer was overloaded, which can explain this: {}", present.symptoms().join("; ")));
     }
-    drop(meter);
+    drop(overload);
 
     let trials = &report.open.lab.trials;
     let are_due = !trials.is_empty() && graded.iter().all(Graded::has_passed);
@@ -149,7 +148,7 @@ async fn grade(cluster: &mut LabCluster, report: &mut Report) -> Result<(), OpEr
 async fn grade_present_state(cluster: &LabCluster, report: &mut Report) -> Result<Vec<Graded>, OpError> {
     const LEFT: &str = "No changes were made.";
     cluster.env().status("checking the cluster");
-    let mut graded = or_interrupted(&cluster.locked.stop, LEFT, quick_checks::run(cluster)).await??;
+    let mut graded = or_interrupted(&cluster.locked.stop, LEFT, quick_checks::run(cluster, Looks::Several)).await??;
     if !graded.iter().all(Graded::has_passed) {
         graded.push(Graded::not_tried(HARMLESS));
         return Ok(graded);
@@ -158,11 +157,12 @@ async fn grade_present_state(cluster: &LabCluster, report: &mut Report) -> Resul
     let good_news = if baseline.has_shop { "the shop takes orders, and the alert is gone" } else { "the alert is gone" };
     cluster.env().status(&format!("{good_news}; verifying the rest of the cluster"));
     let guests = cluster.session().guests()?;
+    let edited = harm::edited_files(cluster.session(), &*guests).await;
     let audit = harm::audit_repair(cluster.session(), &cluster.runner(&*guests)?, &baseline.known_problems).await?;
     let is_doubtful = !audit.has_certain_harm();
     let (symptoms, evidence) = audit.problems.into_iter().map(|problem| (problem.symptom, problem.evidence)).unzip();
     graded.push(Graded::unless(HARMLESS, symptoms).with_evidence(evidence).doubtful_if(is_doubtful));
-    report.notes = audit.notes;
+    report.notes = [audit.notes, edited].concat();
     Ok(graded)
 }
 

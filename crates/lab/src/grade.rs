@@ -22,6 +22,15 @@ pub struct CheckOutcome {
     pub verdict: Verdict,
     /// The end of the script's output, on one line.
     pub evidence: String,
+    /// Whether the script has started, but has not ended in time.
+    #[serde(skip)]
+    pub(crate) has_timed_out: bool,
+}
+
+impl CheckOutcome {
+    fn of_host(verdict: Verdict, evidence: String) -> CheckOutcome {
+        CheckOutcome { node: None, verdict, evidence, has_timed_out: false }
+    }
 }
 
 /// The points for one check, over all VMs on which it ran.
@@ -51,7 +60,8 @@ impl Graded {
         let share = (usize::from(check.points) * passed).checked_div(outcomes.len()).unwrap_or(0);
         let got = u16::try_from(share).unwrap_or(check.points);
         let symptoms = check.symptom.iter().cloned().collect();
-        Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes, symptoms, is_doubtful: false }
+        let is_doubtful = outcomes.iter().all(|outcome| outcome.verdict == Verdict::Pass || outcome.has_timed_out);
+        Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes, symptoms, is_doubtful }
     }
 
     /// A common check that has not run.
@@ -70,7 +80,7 @@ impl Graded {
     /// A common check that has passed, unless there are symptoms.
     pub(crate) fn unless(what: &str, symptoms: Vec<String>) -> Graded {
         let verdict = if symptoms.is_empty() { Verdict::Pass } else { Verdict::Fail };
-        let outcomes = vec![CheckOutcome { node: None, verdict, evidence: symptoms.join("; ") }];
+        let outcomes = vec![CheckOutcome::of_host(verdict, symptoms.join("; "))];
         Graded { outcomes, symptoms, ..Graded::not_tried(what) }.worth(COMMON_POINTS)
     }
 
@@ -180,7 +190,7 @@ pub fn one_line(text: &str) -> String {
 /// step is done.
 pub(crate) fn own_checks(open: &Open<Lab>, outcomes: Vec<Vec<CheckOutcome>>) -> Vec<Graded> {
     let mut outcomes = outcomes.into_iter();
-    let passed_earlier = CheckOutcome { node: None, verdict: Verdict::Pass, evidence: "in an earlier step".to_owned() };
+    let passed_earlier = CheckOutcome::of_host(Verdict::Pass, "in an earlier step".to_owned());
     let grade = |check: &LabCheck| {
         let outcomes = outcomes.next().unwrap_or_default();
         Graded::new(check, if lesson::turn_of(check, open) == Turn::Over { vec![passed_earlier.clone()] } else { outcomes })
@@ -210,6 +220,16 @@ mod tests {
         assert!(!Score::of(vec![passed()]).is_doubtful());
     }
 
+    #[test]
+    fn a_check_of_the_lab_is_doubtful_only_if_it_has_timed_out_wherever_it_has_failed() {
+        let is_doubtful = |outcomes| Score::of(vec![Graded::new(&lab().checks[0], outcomes)]).is_doubtful();
+        let ended = |verdict| CheckOutcome::of_host(verdict, String::new());
+        let timed_out = || CheckOutcome { has_timed_out: true, ..ended(Verdict::Unknown) };
+        assert!(is_doubtful(vec![ended(Verdict::Pass), timed_out()]));
+        assert!(!is_doubtful(vec![ended(Verdict::Fail), timed_out()]));
+        assert!(!is_doubtful(vec![ended(Verdict::Unknown)]), "a node that is off does not answer on any computer");
+    }
+
     fn lab() -> Lab {
         let mut lab = labs(None).expect("built in").swap_remove(0);
         let check = |points| LabCheck {
@@ -237,7 +257,7 @@ mod tests {
     }
 
     fn outcomes(verdicts: &[Verdict]) -> Vec<CheckOutcome> {
-        let one = |verdict: &Verdict| CheckOutcome { node: None, verdict: *verdict, evidence: String::new() };
+        let one = |verdict: &Verdict| CheckOutcome::of_host(*verdict, String::new());
         verdicts.iter().map(one).collect()
     }
 
@@ -306,7 +326,7 @@ mod tests {
     /// The score if all checks that run now have this verdict.
     fn score_with(open: &Open<Lab>, verdict: Verdict) -> Score {
         let outcome = |check| match lesson::turn_of(check, open) {
-            Turn::Now => vec![CheckOutcome { node: None, verdict, evidence: String::new() }],
+            Turn::Now => vec![CheckOutcome::of_host(verdict, String::new())],
             Turn::Over | Turn::Later => Vec::new(),
         };
         Score::of(own_checks(open, open.lab.checks.iter().map(outcome).collect()))

@@ -2,6 +2,7 @@
 
 use crate::format::RunOn;
 use crate::scripts::{ScriptError, ScriptOutput, ScriptRunner};
+use ktcw_adapters::ssh::Guest;
 use ktcw_commands::inspect::verify::{Workload, verify};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::{OpError, apply};
@@ -60,8 +61,7 @@ pub(crate) async fn audit_repair(session: &Session, runner: &ScriptRunner<'_>, k
 
 /// Audits a cluster whose lock this process holds.
 pub(crate) async fn audit(session: &Session, runner: &ScriptRunner<'_>) -> Result<Audit, OpError> {
-    let (rights, edited) =
-        tokio::join!(problems_with_rights(runner), apply::edited_files(&session.plan, runner.guest, &session.keyring));
+    let rights = problems_with_rights(runner).await;
     // This runs alone, because more load could make it fail on a small computer.
     let report = Box::pin(verify(&session.env, Workload::Run)).await?;
     let mut audit = Audit { problems: rights, notes: Vec::new() };
@@ -76,10 +76,16 @@ pub(crate) async fn audit(session: &Session, runner: &ScriptRunner<'_>) -> Resul
             audit.problems.push(problem_of(check));
         }
     }
-    for (node, files) in edited {
-        audit.notes.extend(files.iter().map(|file| format!("{node}: {file} differs from the plan")));
-    }
     Ok(audit)
+}
+
+/// A note for each file that differs from the plan.
+pub(crate) async fn edited_files(session: &Session, guests: &dyn Guest) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (node, files) in apply::edited_files(&session.plan, guests, &session.keyring).await {
+        notes.extend(files.iter().map(|file| format!("{node}: {file} differs from the plan")));
+    }
+    notes
 }
 
 fn problem_of(check: &HealthCheck) -> Problem {

@@ -32,6 +32,7 @@ pub mod lesson;
 mod logbook;
 pub mod lookup;
 pub mod needs;
+mod overload;
 mod pairs;
 pub mod proof;
 mod quick_checks;

@@ -8,12 +8,13 @@ use crate::format::{Cheat, Lab, LabCheck, RunOn};
 use crate::grade::{Graded, Score};
 use crate::inventory::{self, Depth, Inventory};
 use crate::lookup::refused;
+use crate::quick_checks::{self, Looks};
 use crate::reset::{self, Ending};
 use crate::scripts::{ScriptRunner, ensure_all_succeeded};
 use crate::start::{self, IfOpen, Started};
 use crate::templates::Placeholders;
 use crate::unattended::unattended;
-use crate::{needs, quick_checks, records, shop};
+use crate::{needs, records, shop};
 use ktcw_adapters::ssh::quote;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::observe::health::await_healthy;
@@ -240,7 +241,7 @@ impl Tester<'_> {
     async fn becomes_solved(&self, open: &Open<Lab>, patience: Duration) -> Result<bool, OpError> {
         let began = Instant::now();
         loop {
-            let quick = Score::of(quick_checks::run(&check::lock(&self.quiet)?).await?);
+            let quick = Score::of(quick_checks::run(&check::lock(&self.quiet)?, Looks::One).await?);
             let is_over = began.elapsed() >= patience;
             if quick.done && (open.lab.trials.is_empty() || is_over) {
                 let report = self.check().await?;

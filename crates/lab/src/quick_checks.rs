@@ -6,36 +6,49 @@ use crate::lesson;
 use crate::logbook::Logbook;
 use crate::shop::ledger::Ledger;
 use crate::shop::storefront::Storefront;
+use futures::future::OptionFuture;
 use ktcw_engine::OpError;
 use ktcw_model::plural::counted;
 
 const TAKES_ORDERS: &str = "the shop takes orders";
 const KEEPS_ORDERS: &str = "no order is lost";
 
-pub(crate) async fn run(cluster: &LabCluster) -> Result<Vec<Graded>, OpError> {
+/// How often the shop is tried if nothing else speaks against the repair.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Looks {
+    /// For callers that poll.
+    One,
+    /// For a grade, which a slow moment must not lower.
+    Several,
+}
+
+pub(crate) async fn run(cluster: &LabCluster, looks: Looks) -> Result<Vec<Graded>, OpError> {
     let open = cluster.open()?;
     let guests = cluster.session().guests()?;
     let runner = cluster.runner(&*guests)?;
-    let Some(storefront) = cluster.storefront() else { return Ok(grade::own_checks(open, runner.run_checks(open).await)) };
-    if lesson::has_steps_ahead(open) {
-        let of_shop = vec![Graded::not_tried(TAKES_ORDERS), Graded::not_tried(KEEPS_ORDERS)];
-        return Ok([grade::own_checks(open, runner.run_checks(open).await), of_shop].concat());
-    }
+    let storefront = cluster.storefront().filter(|_| !lesson::has_steps_ahead(open));
     // The ledger is read first, so the shop's list must have all its orders.
     let orders = Logbook::load(cluster.dir())?.orders;
-    let (outcomes, sample) = tokio::join!(runner.run_checks(open), storefront.sample());
+    let sampling = OptionFuture::from(storefront.as_ref().map(Storefront::sample));
+    let (outcomes, sample) = tokio::join!(runner.run_checks(open), sampling);
     let mut graded = grade::own_checks(open, outcomes);
+    let Some((storefront, sample)) = storefront.zip(sample) else {
+        if open.baseline.has_shop {
+            graded.extend([TAKES_ORDERS, KEEPS_ORDERS].map(Graded::not_tried));
+        }
+        return Ok(graded);
+    };
+
     let mut alert = sample.alert();
-    let looks_repaired = graded.iter().all(Graded::has_passed);
     // A cluster that is still broken gets its answer without this wait.
-    if alert.is_some() && looks_repaired {
+    if alert.is_some() && looks == Looks::Several && graded.iter().all(Graded::has_passed) {
         cluster.env().status("orders fail; looking whether that lasts");
         if storefront.recovers().await {
             alert = None;
         }
     }
     graded.extend(match alert {
-        Some(alert) => [Graded::unless(TAKES_ORDERS, vec![alert]).doubtful_if(looks_repaired), Graded::not_tried(KEEPS_ORDERS)],
+        Some(alert) => [Graded::unless(TAKES_ORDERS, vec![alert]).doubtful_if(true), Graded::not_tried(KEEPS_ORDERS)],
         None => [Graded::unless(TAKES_ORDERS, Vec::new()), orders_are_kept(&storefront, &orders).await],
     });
     Ok(graded)

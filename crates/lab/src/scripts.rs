@@ -189,11 +189,12 @@ async fn read_limited(pipe: Option<impl AsyncRead + Unpin>) -> std::io::Result<S
 
 /// Judges one run of a check. A script that gave no result has neither passed nor failed.
 fn outcome(check: &LabCheck, node: Option<NodeName>, answer: Result<ScriptOutput, ScriptError>) -> CheckOutcome {
+    let has_timed_out = matches!(answer, Err(ScriptError::TimedOut { .. }));
     let (verdict, evidence) = match answer {
         Ok(output) => judge(check, output.ok, &output.stdout, &output.stderr),
         Err(error) => (Verdict::Unknown, error.to_string()),
     };
-    CheckOutcome { node, verdict, evidence }
+    CheckOutcome { node, verdict, evidence, has_timed_out }
 }
 
 #[cfg(test)]

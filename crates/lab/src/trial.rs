@@ -4,13 +4,13 @@
 use crate::cluster::LabCluster;
 use crate::format::Trial;
 use crate::grade::{Graded, Score};
-use crate::quick_checks;
+use crate::overload::OverloadWatch;
+use crate::quick_checks::{self, Looks};
 use crate::shop::ledger::Ledger;
 use crate::shop::series::{Series, Stopwatch};
 use crate::shop::storefront::Storefront;
 use crate::shop::{self, customers};
 use ktcw_commands::practice::fault::inject::{FaultPlan, InjectRequest, plan};
-use ktcw_drill::workload::host::{HostMeter, of_this_computer};
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::locked::or_interrupted;
 use ktcw_engine::faults::DrillContext;
@@ -18,7 +18,7 @@ use ktcw_engine::records::lab::{Phase, TRIAL_SNAPSHOT};
 use ktcw_engine::snapshot::restore::{Verification, confirm_discard, restore_record};
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::inject::perform;
-use ktcw_fault::model::clock::{At, Clock, Gap, human};
+use ktcw_fault::model::clock::{At, human};
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::cluster_time::{Instant, sleep};
 use ktcw_model::wait;
@@ -187,9 +187,8 @@ impl<'a> Round<'a> {
         wait::retry("the shop to work before the fault", CALM_TIMEOUT, is_calm).await.map_err(OpError::failed)?;
         let fault = plan_fault(self.cluster, &context, self.trial, target).await?;
 
-        let clock = Clock::start();
-        let own_vms = context.plan.nodes.iter().map(|node| node.domain.name.clone()).collect();
-        let meter = HostMeter::start(of_this_computer(own_vms), clock);
+        // A trial boots nodes, which keeps them busy on any computer.
+        let overload = OverloadWatch::except(&context.plan.nodes);
         self.orders.borrow_mut().attempts = Series::default();
         let repair = fault.inject_unrecorded(&context).await?;
         for act in repair.iter().filter(|_| !self.trial.lasts) {
@@ -198,8 +197,7 @@ impl<'a> Round<'a> {
         let mut problems = self.await_recovery().await?;
         problems.extend(exceeded_limits(self.trial, &self.orders.borrow().attempts));
 
-        let time = Gap { from: At::ZERO, to: clock.now() };
-        if !problems.is_empty() && meter.history().foreign_delay(time) * 2 > time.length() {
+        if !problems.is_empty() && overload.has_prevailed() {
             return Err(OpError::failed("other programs kept this computer busy for most of the trial"));
         }
         Ok(problems)
@@ -231,7 +229,7 @@ impl<'a> Round<'a> {
         if self.trial.lasts {
             return Ok(Vec::new());
         }
-        let mut graded: Vec<Graded> = quick_checks::run(self.cluster).await?;
+        let mut graded: Vec<Graded> = quick_checks::run(self.cluster, Looks::One).await?;
         if let Some(storefront) = &self.storefront {
             let orders = self.orders.borrow().clone();
             graded.push(quick_checks::orders_are_kept(storefront, &orders).await);

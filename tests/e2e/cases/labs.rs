@@ -165,7 +165,11 @@ pub(crate) fn a_blind_incident_names_nothing_and_reports_the_true_outage(rig: &R
         rig.run(&["top", "--once"]).mentions("of the shop's orders have failed in the last minute");
         assert_names_nothing(rig, "kube-proxy-rules", &started);
         assert_eq!(mentions_on_the_host(rig, "kube-proxy-rules"), mentions);
-        assert!(rig.run_json(&["lab", "list"]).exits(0).json()[0]["title"].is_null());
+        let labs = rig.run_json(&["lab", "list"]).exits(0).json();
+        assert!(
+            labs.as_array().expect("labs").iter().all(|lab| lab["title"].is_string() == (lab["is_lesson"] == true)),
+            "{labs}"
+        );
         rig.run(&["lab", "hint"]).exits(0);
         step("a repair that is not the lab's own");
         let planned = rig.run(&["plan", "--show", "worker-0:/etc/containers/systemd/kube-proxy.container"]).exits(0).out;
@@ -207,6 +211,22 @@ fn counted_seconds(rig: &Rig) -> f64 {
     log["kept"]["elapsed"].as_f64().expect("a time") / 1e6
 }
 
+/// Kills the lab's background process, which is the one that writes to this cluster's log.
+fn kill_the_attendant(rig: &Rig) {
+    let log = rig.dir().join("lab-attend.log");
+    let mut processes = std::fs::read_dir("/proc").expect("processes").flatten();
+    let attendant = processes.find(|process| process.path().join("fd/2").read_link().is_ok_and(|file| file == log));
+    command("kill", &["-KILL", &attendant.expect("the attendant runs").file_name().to_string_lossy()]).exits(0);
+}
+
+/// The time for which the cluster was off must not count.
+fn customers_come_back_with_start(rig: &Rig) {
+    let before = counted_seconds(rig);
+    rig.run(&["start"]).exits(0).mentions("is open");
+    eventually("the customers order again", PATIENCE, || counted_seconds(rig) > before + 2.0);
+    assert!(counted_seconds(rig) < before + 10.0);
+}
+
 pub(crate) fn a_repair_that_harms_or_loses_orders_is_never_solved(rig: &Rig) {
     let on_controller = |line: &str| {
         rig.on(
@@ -235,9 +255,12 @@ pub(crate) fn a_repair_that_harms_or_loses_orders_is_never_solved(rig: &Rig) {
     eventually("the customers order", PATIENCE, || rig.run(&["lab", "status"]).out.contains("the shop takes orders"));
     assert!(counted_seconds(rig) - before < 10.0);
     rig.run(&["stop"]).exits(0);
-    rig.run(&["start"]).exits(0).mentions("is open");
-    let after_start = counted_seconds(rig);
-    eventually("the customers order again", PATIENCE, || counted_seconds(rig) > after_start + 2.0);
+    customers_come_back_with_start(rig);
+
+    step("they also come back after a reboot of the host, and the orders are still there");
+    kill_the_attendant(rig);
+    rig.lose_the_host();
+    customers_come_back_with_start(rig);
 
     step("the right repair, with and without the orders");
     let solution = rig.run(&["lab", "solution", "--commands"]).exits(0).out;

@@ -7,19 +7,13 @@ use ktcw_engine::Reason;
 use ktcw_model::step::ClusterStep;
 use std::time::Duration;
 
-/// All VMs lose power while a client writes. libvirt's network and pools are stopped too, as after a reboot of the host.
+/// The host loses power while a client writes.
 pub(crate) fn a_power_failure_of_all_vms_loses_no_acknowledged_write(cluster: &Rig) {
     let ((), acknowledged) = written_while(cluster, "acked-", 0, || {
         // Each write starts the program, so on a busy host ten writes take a while.
         eventually("ten writes", Duration::from_secs(120), || there(cluster, "acked-").len() >= 10);
-        for node in cluster.nodes() {
-            virsh(&["destroy", &cluster.domain(node)]).exits(0);
-        }
+        cluster.lose_the_host();
     });
-    virsh(&["net-destroy", &format!("ktcw-{}", cluster.cluster)]).exits(0);
-    for pool in virsh(&["pool-list", "--name"]).exits(0).out.split_whitespace() {
-        virsh(&["pool-destroy", pool]).exits(0);
-    }
     let started = cluster.run(&["start"]).exits(0);
     step(&format!("started and verified in {:.1} s", started.took.as_secs_f64()));
     all_kept(cluster, "acked-", &acknowledged);

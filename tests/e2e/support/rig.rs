@@ -391,6 +391,17 @@ impl Rig {
         }
     }
 
+    /// Leaves libvirt as a reboot of the host does: the VMs have lost power, and their network and pools are stopped.
+    pub(crate) fn lose_the_host(&self) {
+        for node in self.nodes() {
+            virsh(&["destroy", &self.domain(node)]).exits(0);
+        }
+        virsh(&["net-destroy", &format!("ktcw-{}", self.cluster)]).exits(0);
+        for pool in virsh(&["pool-list", "--name"]).exits(0).out.split_whitespace() {
+            virsh(&["pool-destroy", pool]).exits(0);
+        }
+    }
+
     pub(crate) fn vip(&self) -> String {
         self.plan()["network"]["vip"].as_str().expect("vip").to_owned()
     }

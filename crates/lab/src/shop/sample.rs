@@ -8,7 +8,7 @@ const GLANCE: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fate {
     Confirmed,
-    /// The shop has confirmed the order, but a customer would have given up.
+    /// The shop has confirmed the order, but only after the customer's timeout.
     Late,
     Failed(Failure),
 }
@@ -24,14 +24,18 @@ pub(super) fn no_answer() -> Failure {
 impl Sample {
     /// What the shop's alert says, if orders fail or are late.
     pub(crate) fn alert(&self) -> Option<String> {
-        let lost = self.0.iter().filter(|fate| **fate != Fate::Confirmed).count();
+        let lost = self.lost();
         let why = self.last_failure().cloned().unwrap_or_else(no_answer);
         (lost > 0).then(|| format!("{} % of the shop's orders fail ({why})", lost * 100 / self.0.len()))
     }
 
     /// Whether an order has failed or was late.
     pub(super) fn has_loss(&self) -> bool {
-        self.0.iter().any(|fate| *fate != Fate::Confirmed)
+        self.lost() > 0
+    }
+
+    fn lost(&self) -> usize {
+        self.0.iter().filter(|fate| **fate != Fate::Confirmed).count()
     }
 
     /// A late order is no failure here, because the shop has confirmed it.

@@ -165,7 +165,7 @@ pub(crate) mod tests {
         shop_with_a_slow_start(statuses, 0).await
     }
 
-    /// Its first `slow` connections get their answer just after a customer has given up.
+    /// Its first `slow` connections get their answer just after the customer's timeout.
     async fn shop_with_a_slow_start(statuses: &'static [u16], slow: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");

@@ -14,7 +14,7 @@ use std::path::Path;
 /// A lab, and where the learner stands with it.
 struct Row<'a> {
     lab: &'a Lab,
-    /// There is none during a blind incident, whose alert would lead from the title to the name.
+    /// There is none for incidents during a blind one, whose alert would lead from the title to the name.
     title: Option<&'a str>,
     done: Option<&'a Done>,
     lack: Option<Lack>,
@@ -35,7 +35,7 @@ pub(super) fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Resu
     let open = lab_records.open.filter(|open| !open.is_blind()).map(|open| open.lab.name);
     let rows = entries.iter().map(|entry| Row {
         lab: &entry.lab,
-        title: (!is_blind).then_some(&entry.lab.title),
+        title: (!is_blind || entry.lab.is_lesson()).then_some(&entry.lab.title),
         done: progress.0.get(&entry.lab.name),
         lack: plan.as_ref().and_then(|plan| needs::lacking(&entry.lab, plan)),
         is_open: open.as_ref() == Some(&entry.lab.name),
