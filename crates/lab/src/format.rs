@@ -184,8 +184,8 @@ pub struct Trial {
     /// Runs the trial once for each of the target's nodes, instead of on all at once.
     #[serde(default)]
     pub each: bool,
-    /// The shop must recover although the fault lasts. Default: the fault ends at once, and then the checks must pass again too, with
-    /// no order lost.
+    /// The shop and the checks with `during_trials` must recover although the fault lasts. Default: the fault ends at once, and then
+    /// all checks must pass again, with no order lost.
     #[serde(default)]
     pub lasts: bool,
     /// The seconds that the recovery may take, 1 to 900.
@@ -361,6 +361,9 @@ pub struct LabCheck {
     /// It may pass before the user does anything, and must still pass in the end.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stays: bool,
+    /// It must also pass while the fault of a trial `lasts`. Other checks do not run then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub during_trials: bool,
     /// Timeout in seconds, 1 to 300.
     #[serde(default = "half_minute")]
     pub seconds: u16,

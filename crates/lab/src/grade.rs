@@ -242,6 +242,7 @@ mod tests {
             run: "true".to_owned(),
             prints: None,
             stays: false,
+            during_trials: false,
             seconds: 5,
         };
         lab.checks = vec![check(4), check(3)];

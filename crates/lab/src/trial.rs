@@ -3,7 +3,7 @@
 
 use crate::cluster::LabCluster;
 use crate::format::Trial;
-use crate::grade::{Graded, Score};
+use crate::grade::{self, Graded, Score};
 use crate::overload::OverloadWatch;
 use crate::quick_checks::{self, Looks};
 use crate::shop::ledger::Ledger;
@@ -225,9 +225,8 @@ impl<'a> Round<'a> {
             let seen = describe(&self.orders.borrow().attempts);
             return Ok(vec![format!("orders still failed {} later. {seen}", human(self.trial.recovery_limit()))]);
         }
-        // While the fault lasts, its nodes can neither pass a check nor list their orders.
         if self.trial.lasts {
-            return Ok(Vec::new());
+            return self.problems_during_fault().await;
         }
         let mut graded: Vec<Graded> = quick_checks::run(self.cluster, Looks::One).await?;
         if let Some(storefront) = &self.storefront {
@@ -235,6 +234,15 @@ impl<'a> Round<'a> {
             graded.push(quick_checks::orders_are_kept(storefront, &orders).await);
         }
         Ok(Score::of(graded).symptoms())
+    }
+
+    /// While the fault lasts, its nodes can neither pass every check nor list their orders.
+    async fn problems_during_fault(&self) -> Result<Vec<String>, OpError> {
+        let mut open = self.cluster.open()?.clone();
+        open.lab.checks.retain(|check| check.during_trials);
+        let guests = self.cluster.session().guests()?;
+        let outcomes = self.cluster.runner(&*guests)?.run_checks(&open).await;
+        Ok(Score::of(grade::own_checks(&open, outcomes)).symptoms())
     }
 }
 

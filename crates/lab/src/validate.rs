@@ -161,8 +161,9 @@ fn trial_problems(lab: &Lab, trial: &Trial) -> Vec<String> {
     if trial.each && !trial.fault.problems(&FaultTarget::Node(NodeName::worker(0))).is_empty() && !trial.target.is_members() {
         problems.push("each: this fault does not hit single nodes".to_owned());
     }
-    let has_limits = trial.lasts || trial.max_outage.is_some() || trial.max_failures.is_some();
-    if (has_limits || trial.target.needs_pods() || lab.checks.is_empty()) && lab.shop != Some(ShopUse::Required) {
+    let has_limits = trial.max_outage.is_some() || trial.max_failures.is_some();
+    let has_check = lab.checks.iter().any(|check| check.during_trials || !trial.lasts);
+    if (has_limits || trial.target.needs_pods() || !has_check) && lab.shop != Some(ShopUse::Required) {
         problems.push("only the shop can show whether this is survived; add shop = \"required\"".to_owned());
     }
     problems
