@@ -16,7 +16,7 @@ fn the_documentation_has_every_pair() {
         std::fs::write(&path, text).expect("written");
         return;
     }
-    assert_eq!(table, markdown(), "KTCW_WRITE_DOCS=1 cargo test -p ktcw-commands the_documentation writes it");
+    assert_eq!(table, markdown(), "KTCW_WRITE_DOCS=1 cargo test --workspace --lib the_documentation writes it");
 }
 
 /// The command that a refusal names must not be refused for the same reason.
@@ -126,19 +126,16 @@ fn an_upgrade_waits_for_an_unfinished_change() {
     }
 }
 
-/// The table as Markdown: a row for each command, a column for each condition.
+/// The table as Markdown. Each condition has a row with the shorter list: the commands that it refuses, or those that it allows.
 fn markdown() -> String {
-    let mut text = String::from("| command |");
-    for (name, _) in samples() {
-        text.push_str(&format!(" {name} |"));
-    }
-    text.push_str(&format!("\n|---|{}\n", "---|".repeat(samples().len())));
-    for command in Command::ALL {
-        text.push_str(&format!("| `{}` |", command.words()));
-        for (_, condition) in samples() {
-            text.push_str(if refuses(&condition, command) { " no |" } else { "  |" });
-        }
-        text.push('\n');
+    let list =
+        |commands: Vec<Command>| commands.iter().map(|command| format!("`{}`", command.words())).collect::<Vec<_>>().join(", ");
+    let mut text = String::from("| State | It refuses |\n|---|---|\n");
+    for (name, condition) in samples() {
+        let (refused, allowed): (Vec<_>, Vec<_>) = Command::ALL.into_iter().partition(|command| refuses(&condition, *command));
+        let rule =
+            if refused.len() <= allowed.len() { list(refused) } else { format!("**all changes except** {}", list(allowed)) };
+        text.push_str(&format!("| {name} | {rule} |\n"));
     }
     text
 }
