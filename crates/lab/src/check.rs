@@ -154,8 +154,7 @@ async fn grade_present_state(cluster: &LabCluster, report: &mut Report) -> Resul
         return Ok(graded);
     }
     let baseline = &report.open.baseline;
-    let good_news = if baseline.has_shop { "the shop takes orders, and the alert is gone" } else { "the alert is gone" };
-    cluster.env().status(&format!("{good_news}; verifying the rest of the cluster"));
+    cluster.env().status("the symptoms are gone; verifying the rest of the cluster");
     let guests = cluster.session().guests()?;
     let edited = harm::edited_files(cluster.session(), &*guests).await;
     let audit = harm::audit_repair(cluster.session(), &cluster.runner(&*guests)?, &baseline.known_problems).await?;

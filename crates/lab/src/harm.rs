@@ -54,7 +54,7 @@ pub(crate) async fn audit_repair(session: &Session, runner: &ScriptRunner<'_>, k
         if found.problems.is_empty() || found.has_certain_harm() || audits == MAX_AUDITS {
             return Ok(found);
         }
-        session.env.status("verify finds a new problem; looking whether it lasts");
+        session.env.status("the cluster has not settled yet; verifying again");
         sleep(PAUSE).await;
     }
 }

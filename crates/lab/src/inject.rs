@@ -50,7 +50,7 @@ pub(crate) async fn inject_faults(cluster: &mut LabCluster, context: &DrillConte
     let journal = &context.log.journal;
     journal.begin(open.step(), None)?;
     let mut runner = ScriptRunner::of(cluster.session(), &open, &*context.vms.guest)?;
-    cluster.env().status("setting up the incident");
+    cluster.env().status("setting up the lab");
     for (number, fault) in (1..).zip(&open.lab.faults) {
         match inject_fault(context, &runner, fault, &view).await {
             Ok(output) => runner.remembered.extend(fault.remember.clone().map(|name| (name, output.trim().to_owned()))),
