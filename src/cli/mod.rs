@@ -77,7 +77,6 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
     // Before tokio starts: a network namespace belongs to a thread, and new threads inherit it.
     fork_namespace::leave()
         .map_err(|error| OpError::failed(error).context("the `ktcw-vm run` that started this command has ended"))?;
-    // If this host uses a private libvirt, this may start the command again inside it, and then does not return.
     enter_if_needed(cli)?;
     // The command itself reports a wrong name or directory.
     if connects_to_nodes(&cli.verb)

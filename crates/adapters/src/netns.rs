@@ -6,7 +6,7 @@
 use ktcw_host::{program, root};
 use ktcw_model::plan::{NetworkPlan, identity};
 use ktcw_model::spec::ClusterName;
-use nix::sched::{CloneFlags, setns};
+use nix::sched::{CloneFlags, setns, unshare};
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
@@ -20,8 +20,9 @@ use uuid::Uuid;
 static ORIGINAL_NAMESPACE: OnceLock<File> = OnceLock::new();
 /// The calling thread's namespace.
 const CURRENT_NAMESPACE: &str = "/proc/thread-self/ns/net";
-/// This variable names the network namespace of the user's shell, if this program has moved into a private libvirt. Its value is the
-/// number of an inherited file descriptor, or a path.
+/// The network namespace of the user's shell, set when the process enters a private libvirt.
+static CALLER_NAMESPACE: OnceLock<File> = OnceLock::new();
+/// This variable has the path of that namespace for a ktcw-vm that another one has started.
 pub const CALLER_NETNS_VAR: &str = "KTCW_CALLER_NETNS";
 /// This variable has the path of the namespace with the bridges, for a ktcw-vm that runs as part of `ktcw-vm run`,
 /// inside a fork's namespace.
@@ -348,13 +349,37 @@ pub fn for_downloads<T>(start: impl FnOnce() -> std::io::Result<T>) -> std::io::
     if root::is_available() && outer.exists() { in_namespace_at(outer, start)? } else { in_original_namespace(start)? }
 }
 
-/// Runs `work` in the network namespace of the user's shell (see `CALLER_NETNS_VAR`).
+/// Moves the calling thread, and those that it starts later, into the network and the mounts of a private libvirt's process.
+///
+/// # Errors
+/// That process has ended, root is not available, or the working directory does not exist there.
+pub fn enter_private_libvirt(process: u32) -> std::io::Result<()> {
+    let _root = root::borrow();
+    let directory = std::env::current_dir()?;
+    let _ = CALLER_NAMESPACE.set(File::open(CURRENT_NAMESPACE)?);
+    let network = File::open(format!("/proc/{process}/ns/net"))?;
+    let mounts = File::open(format!("/proc/{process}/ns/mnt"))?;
+    // A thread cannot change its mounts while it shares its working directory with others.
+    unshare(CloneFlags::CLONE_FS)?;
+    setns(network, CloneFlags::CLONE_NEWNET)?;
+    setns(mounts, CloneFlags::CLONE_NEWNS)?;
+    #[expect(clippy::disallowed_methods, reason = "`setns` has left the directory, and no other thread shares it any more")]
+    std::env::set_current_dir(directory)
+}
+
+/// The network namespace of the user's shell, unless this process has started in it and has entered no private libvirt.
+fn caller_namespace() -> Option<PathBuf> {
+    let left = CALLER_NAMESPACE.get().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()).into());
+    left.or_else(|| std::env::var_os(CALLER_NETNS_VAR).map(PathBuf::from))
+}
+
+/// Runs `work` in the network namespace of the user's shell.
 ///
 /// # Errors
 /// The environment variable does not refer to a network namespace, or this user may not enter it.
 pub fn in_caller_network<T>(work: impl FnOnce() -> T) -> std::io::Result<T> {
     // Without root, this process has never left the network of the one that started it.
-    match std::env::var(CALLER_NETNS_VAR).ok().as_deref().and_then(namespace_path).filter(|_| root::is_available()) {
+    match caller_namespace().filter(|_| root::is_available()) {
         Some(path) => in_namespace_at(&path, work),
         None => in_original_namespace(work),
     }
@@ -365,34 +390,25 @@ pub fn in_caller_network<T>(work: impl FnOnce() -> T) -> std::io::Result<T> {
 /// # Errors
 /// The error of `work`, or that network cannot be entered.
 pub fn in_desktop_network<T>(work: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
-    if std::env::var_os(CALLER_NETNS_VAR).is_some() { in_caller_network(work)? } else { for_downloads(work) }
+    if caller_namespace().is_some() { in_caller_network(work)? } else { for_downloads(work) }
 }
 
 /// Whether this process runs in the network namespace of the user's shell, so that the same addresses are reachable from there.
 pub fn runs_in_caller_network() -> bool {
-    match std::env::var(CALLER_NETNS_VAR) {
-        Ok(value) => !root::is_available() || is_current(&value),
+    match caller_namespace() {
+        Some(path) => !root::is_available() || is_current(&path),
         // Without a private libvirt, the user's shell is where this process started.
-        Err(_) => ORIGINAL_NAMESPACE.get().is_none(),
+        None => ORIGINAL_NAMESPACE.get().is_none(),
     }
 }
 
-/// Whether a value of `CALLER_NETNS_VAR` names the calling thread's namespace. An invalid value counts as if it did.
-fn is_current(value: &str) -> bool {
-    namespace_path(value).is_none_or(|path| is_same_file(Path::new(CURRENT_NAMESPACE), &path))
-}
-
-/// The path for a value of `CALLER_NETNS_VAR`, or `None` if the value is invalid.
-fn namespace_path(value: &str) -> Option<PathBuf> {
-    match value.parse::<u32>() {
-        Ok(number) => Some(format!("/proc/self/fd/{number}").into()),
-        Err(_) => value.starts_with('/').then(|| value.into()),
-    }
+fn is_current(namespace: &Path) -> bool {
+    is_same_file(Path::new(CURRENT_NAMESPACE), namespace)
 }
 
 fn in_namespace_at<T>(path: &Path, work: impl FnOnce() -> T) -> std::io::Result<T> {
     // `setns` needs root, even for the current namespace.
-    if is_same_file(Path::new(CURRENT_NAMESPACE), path) {
+    if is_current(path) {
         return Ok(work());
     }
     in_namespace(&open_namespace(path)?, work)
@@ -448,13 +464,10 @@ mod tests {
     }
 
     #[test]
-    fn the_callers_namespace_is_a_file_descriptor_or_a_path() {
-        assert_eq!(namespace_path("10"), Some("/proc/self/fd/10".into()));
+    fn only_another_namespace_must_be_entered() {
         let own = format!("/proc/{}/ns/net", std::process::id());
-        assert_eq!(namespace_path(&own), Some(PathBuf::from(&own)));
-        assert_eq!(["", "-1", "net"].map(namespace_path), [None, None, None]);
         assert_eq!(in_namespace_at(Path::new(&own), || "here").expect("the current namespace"), "here");
-        assert!(is_current(&own) && !is_current("/proc/self/ns/mnt"));
+        assert!(is_current(Path::new(&own)) && !is_current(Path::new("/proc/self/ns/mnt")));
         let error = in_namespace_at(Path::new("/proc/0/ns/net"), || "nowhere").expect_err("no such process");
         assert!(error.to_string().contains("/proc/0/ns/net"), "{error}");
     }

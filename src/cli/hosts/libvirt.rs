@@ -65,7 +65,7 @@ fn must_enter(cli: &Cli, libvirt: &PrivateLibvirt) -> bool {
     need != Need::Never && libvirt.must_enter(need == Need::Always) && cli.global.env().is_ok_and(|env| is_local(&env))
 }
 
-/// Continues the command inside the private libvirt if this host uses one. Then it returns only with an error.
+/// Continues the command inside the private libvirt if this host uses one.
 pub(crate) fn enter_if_needed(cli: &Cli) -> Result<(), OpError> {
     let libvirt = PrivateLibvirt::from_environment();
     if !ktcw_host::root::is_available() {
@@ -75,7 +75,7 @@ pub(crate) fn enter_if_needed(cli: &Cli) -> Result<(), OpError> {
         if !libvirt.exists() {
             render::status(&format!("this host has no systemd; starting {}", describe(&libvirt)));
         }
-        libvirt.continue_inside()?;
+        libvirt.enter()?;
     }
     cli.global.env().ok().filter(|_| libvirt.is_entered()).map_or(Ok(()), |env| hand_over_clusters(&env.state_dir))
 }

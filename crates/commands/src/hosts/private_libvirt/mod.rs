@@ -1,17 +1,14 @@
 //! A libvirt of our own, for hosts where no systemd starts one, such as containers. `daemons.sh` runs it in its own network and mount
 //! namespaces. The tests use the same script for their libvirts.
 
-use ktcw_adapters::netns::CALLER_NETNS_VAR;
+use ktcw_adapters::netns;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_host::distro::{self, Init};
 use ktcw_host::root::{self, Caller};
 use ktcw_state::ClusterDir;
-use nix::fcntl::OFlag;
-use nix::sys::stat::Mode;
 use std::convert::Infallible;
 use std::ffi::OsString;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -109,21 +106,33 @@ impl PrivateLibvirt {
 
     /// Whether this process runs inside it.
     pub fn is_entered(&self) -> bool {
-        Path::new(RUN_DIR).join(format!(".private-{}", self.namespace)).exists()
+        Path::new(&self.marker()).exists()
     }
 
-    /// Replaces this process with the same command inside. `proxy` and `open` still listen in the caller's network.
+    /// Moves the calling thread inside, so call it before others start. `proxy` and `open` still listen in the caller's network.
     ///
     /// # Errors
-    /// The errors of [`start`](Self::start), or `Kind::Failed` if the process cannot be replaced.
-    pub fn continue_inside(&self) -> Result<Infallible, OpError> {
+    /// The errors of [`start`](Self::start), or `Kind::Host` if it cannot be entered.
+    pub fn enter(&self) -> Result<(), OpError> {
         self.open_to_user()?;
+        let failed = |error: OpError| {
+            let place = format!("namespace {} with the directory {}", self.namespace, self.directory.display());
+            error.context(format!("could not enter the private libvirt in {place}")).hint("check KTCW_NETNS and KTCW_LIBVIRT_DIR")
+        };
+        let process = self.process_inside().ok_or_else(|| failed(OpError::host("it does not run there")))?;
+        netns::enter_private_libvirt(process).map_err(|error| failed(OpError::host(error)))
+    }
+
+    /// The ID of virtlogd, which keeps the mount namespace alive. A PID file from before a crash may name another process.
+    fn process_inside(&self) -> Option<u32> {
         let _root = root::borrow();
-        // Unlike a `File`, this descriptor is inherited.
-        let caller = nix::fcntl::open("/proc/self/ns/net", OFlag::O_RDONLY, Mode::empty()).map_err(OpError::failed)?;
-        let mut command = self.script(&["exec"]);
-        command.arg(std::env::current_exe().map_err(OpError::failed)?).args(std::env::args_os().skip(1));
-        replace_process(command.env(CALLER_NETNS_VAR, caller.as_raw_fd().to_string()))
+        let process: u32 = std::fs::read_to_string(self.directory.join("pids/virtlogd.pid")).ok()?.trim().parse().ok()?;
+        Path::new(&format!("/proc/{process}/root{}", self.marker())).exists().then_some(process)
+    }
+
+    /// A file that exists only in its mount namespace.
+    fn marker(&self) -> String {
+        format!("{RUN_DIR}/.private-{}", self.namespace)
     }
 
     /// Replaces this process with a program that can reach libvirt and the VMs, whichever libvirt this host uses.
