@@ -148,7 +148,7 @@ impl<'a> Attendant<'a> {
     }
 
     async fn power(&self) -> Result<Power, OpError> {
-        let ask = || async { self.observer.vms().await.map(|(power, _)| power).map_err(|error| error.message) };
+        let ask = || async { self.observer.power().await.map(|(power, _)| power).map_err(|error| error.message) };
         wait::retry("libvirt", LIBVIRT_PATIENCE, ask).await.map_err(OpError::host)
     }
 

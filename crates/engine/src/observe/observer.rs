@@ -36,6 +36,9 @@ use std::time::Duration;
 /// How long to wait for each answer, in cluster time. On a busy host a healthy VM may need several seconds.
 pub const TIMEOUT: Duration = Duration::from_secs(12);
 
+/// Without a quorum, an API server lets requests hang. It still gets this long, because it may be that only we cannot reach the members.
+pub const API_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
+
 /// Clients that read a cluster's state. It takes no lock, so it also works while another command changes the cluster.
 pub struct Observer {
     /// The plan and keys at the time of `open`. They are not reloaded.
@@ -129,13 +132,14 @@ impl Observer {
         Ok((Power::of(&self.session.plan, &seen), seen))
     }
 
-    /// Only the state of the VMs, for a caller that asks often.
+    /// Like [`Self::vms`], but quicker, because it leaves out networks and volumes.
     ///
     /// # Errors
     /// Those of [`Self::vms`].
-    pub async fn power(&self) -> Result<Power, OpError> {
+    pub async fn power(&self) -> Result<(Power, ObservedHost), OpError> {
         let host = self.host()?;
-        Ok(Power::of(&self.session.plan, &blocking(move || host.observe_domains()).await?))
+        let seen = blocking(move || host.observe_domains()).await?;
+        Ok((Power::of(&self.session.plan, &seen), seen))
     }
 
     /// Finds routes that send this computer's packets for the VMs elsewhere.

@@ -48,7 +48,7 @@ impl Vms {
     /// libvirt cannot list its objects or, for a cluster on this computer, does not answer.
     pub async fn power(&self) -> Result<Power, HostError> {
         let host = fleet::reachable(&self.host);
-        let seen = blocking(move || host.observe()).await?;
+        let seen = blocking(move || host.observe_domains()).await?;
         Ok(Power::of(&self.plan, &seen))
     }
 

@@ -47,4 +47,9 @@ impl EtcdState {
         let has_alarm = cluster.answering.values().flat_map(|status| &status.errors).any(|error| error.contains("alarm:"));
         Some(Quorum { standing, present, voters: cluster.voter_count(), needed: quorum(cluster.voter_count()), has_alarm })
     }
+
+    /// Whether our cluster is known to have no quorum.
+    pub fn has_lost_quorum(&self) -> bool {
+        self.quorum().is_some_and(|quorum| quorum.standing == Standing::Lost)
+    }
 }

@@ -1,6 +1,6 @@
 //! `ktcw-vm status`: overview of VMs, units, etcd and leases. Does not run checks; `verify` does.
 
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use ktcw_adapters::etcd::Id;
 use ktcw_adapters::etcd::state::{Answer, EtcdState};
 pub use ktcw_adapters::hosts::route::RouteConflict;
@@ -11,8 +11,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::headline::{Headline, Signs};
 use ktcw_engine::observe::node_memory::{self, Memory};
-use ktcw_engine::observe::observer::TIMEOUT;
-use ktcw_engine::observe::observer::{Observer, System};
+use ktcw_engine::observe::observer::{API_TIMEOUT_WITHOUT_QUORUM, Observer, System, TIMEOUT};
 use ktcw_engine::observe::{addon_warnings, extensions, pending, quorum};
 use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
@@ -162,8 +161,8 @@ const MAX_PENDING_PODS: usize = 5;
 pub async fn status(env: &Env) -> Result<Status, OpError> {
     let observer = &Observer::open(env)?;
     let plan = &observer.session.plan;
-    let detour = observer.route_conflict().await;
-    let Answers { power, host, mut nodes, leases, addons, api_warnings } = ask_all(observer).await?;
+    let (detour, answers) = tokio::join!(observer.route_conflict(), ask_all(observer));
+    let Answers { power, host, mut nodes, leases, addons, api_warnings } = answers?;
     let history = observer.session.dir.history()?;
 
     let etcd = observer.etcd_state(|name| nodes.iter().find(|node| node.status.name == name.to_string())?.member.clone());
@@ -258,18 +257,18 @@ impl NodeAnswer {
 async fn ask_all(observer: &Observer) -> Result<Answers, OpError> {
     let plan = &observer.session.plan;
     let (power_sender, power) = watch::channel(None::<Power>);
-    let asker = &Asker { power, asks_early: plan.spec.placement.is_some(), began: Instant::now() };
-    let vms = async move { observer.vms().await.inspect(|(power, _)| drop(power_sender.send_replace(Some(power.clone())))) };
-    let nodes = join_all(plan.nodes.iter().map(|node| asker.node(observer, node)));
-    let leases = asker.ask_if(Power::runs, observer.lease_holders());
+    let asker = &Asker { observer, power, members: watch::Sender::default(), began: Instant::now() };
+    let vms = async move { observer.power().await.inspect(|(power, _)| drop(power_sender.send_replace(Some(power.clone())))) };
+    let nodes = join_all(plan.nodes.iter().map(|node| asker.node(node)));
+    let leases = asker.ask_api(observer.lease_holders());
     let optional = plan.addons.iter().filter(|addon| ktcw_model::addons::optional().any(|optional| optional.name == addon.name));
-    let addons = join_all(optional.map(|addon| async move {
-        (addon.name.clone(), asker.ask_if(Power::runs, observer.is_addon_ready(addon)).await.flatten())
-    }));
-    let missing = asker.ask_if(Power::runs, addon_warnings::missing(&observer.api, plan));
-    let pods = asker.ask_if(Power::runs, pending::find(&observer.api, &plan.spec));
-    let apis = asker.ask_if(Power::runs, extensions::unavailable_apis(&observer.api, &plan.cluster));
-    let webhooks = asker.ask_if(Power::runs, extensions::webhooks_without_server(&observer.api, &plan.cluster));
+    let addons = join_all(
+        optional.map(|addon| async move { (addon.name.clone(), asker.ask_api(observer.is_addon_ready(addon)).await.flatten()) }),
+    );
+    let missing = asker.ask_api(addon_warnings::missing(&observer.api, plan));
+    let pods = asker.ask_api(pending::find(&observer.api, &plan.spec));
+    let apis = asker.ask_api(extensions::unavailable_apis(&observer.api, &plan.cluster));
+    let webhooks = asker.ask_api(extensions::webhooks_without_server(&observer.api, &plan.cluster));
     let (vms, mut nodes, leases, addons, missing, pods, apis, webhooks) =
         tokio::join!(vms, nodes, leases, addons, missing, pods, apis, webhooks);
     let dead_extensions = [apis, webhooks].into_iter().flatten().flat_map(Result::unwrap_or_default);
@@ -293,28 +292,29 @@ async fn ask_all(observer: &Observer) -> Result<Answers, OpError> {
     })
 }
 
-/// Decides how long to wait for an answer, by the state of the VMs.
-struct Asker {
+/// Decides how long to wait for an answer, by the state of the VMs and of etcd.
+struct Asker<'a> {
+    observer: &'a Observer,
     /// The state of the VMs is `None` until libvirt has answered. If libvirt fails, the channel closes without a value.
     power: watch::Receiver<Option<Power>>,
-    /// Whether questions are sent before that state is known.
-    asks_early: bool,
+    /// The etcd members that are no longer awaited. One that was not asked has no answer.
+    members: watch::Sender<BTreeMap<NodeName, Option<Result<Answer, String>>>>,
     began: Instant,
 }
 
-impl Asker {
+impl Asker<'_> {
     /// Asks one node over SSH, its etcd member, and the API about its Node. The state of its VM is left empty.
-    async fn node(&self, observer: &Observer, node: &NodePlan) -> NodeAnswer {
+    async fn node(&self, node: &NodePlan) -> NodeAnswer {
+        let observer = self.observer;
         let runs = |power: &Power| power.is_running(&node.name);
-        let (system, etcd, ready) = tokio::join!(
+        let (system, member, ready) = tokio::join!(
             self.ask_if(runs, observer.system(node, TIMEOUT)),
-            self.ask_if(runs, observer.etcd(node)),
-            self.ask_if(|power| power.runs() && node.has_kubelet(), observer.is_ready(node))
+            self.ask_member(node),
+            OptionFuture::from(node.has_kubelet().then(|| self.ask_api(observer.is_ready(node))))
         );
         let system = system.and_then(Result::ok);
         let reports_vip = system.as_ref().map(|system| system.holds_vip);
         let System { units, memory, .. } = system.unwrap_or_default();
-        let member = etcd.flatten();
         let etcd = member.iter().flatten().next().map(|Answer { status, .. }| EtcdStatus {
             leader: status.is_leader(),
             has_leader: status.leader != Id::NONE,
@@ -324,9 +324,41 @@ impl Asker {
             revision: status.revision,
             db_bytes: status.db_bytes,
         });
-        let kubernetes_ready = ready.flatten().filter(|_| node.has_kubelet());
+        let kubernetes_ready = ready.flatten().flatten();
         let status = NodeStatus { ssh: reports_vip.is_some(), units, etcd, memory, kubernetes_ready, ..NodeStatus::of(node) };
         NodeAnswer { status, reports_vip, member }
+    }
+
+    async fn ask_member(&self, node: &NodePlan) -> Option<Result<Answer, String>> {
+        let answer = self.ask_if(|power| power.is_running(&node.name), self.observer.etcd(node)).await.flatten();
+        self.members.send_modify(|members| drop(members.insert(node.name.clone(), answer.clone())));
+        answer
+    }
+
+    /// The answer of the API, unless the VMs or the members show that there will be none.
+    async fn ask_api<T>(&self, question: impl Future<Output = T>) -> Option<T> {
+        let plan = &self.observer.session.plan;
+        let has_server = |power: &Power| plan.control_planes().any(|node| power.is_running(&node.name));
+        let is_hopeless = async {
+            self.await_lost_quorum().await;
+            cluster_time::sleep(API_TIMEOUT_WITHOUT_QUORUM).await;
+        };
+        tokio::select! {
+            answer = self.ask_if(has_server, question) => answer,
+            () = is_hopeless => None,
+        }
+    }
+
+    /// Returns only if all members have had their turn, and have no quorum.
+    async fn await_lost_quorum(&self) {
+        let plan = &self.observer.session.plan;
+        let mut members = self.members.subscribe();
+        let lost = members.wait_for(|members| {
+            plan.controllers().all(|node| members.contains_key(&node.name))
+                && self.observer.etcd_state(|name| members.get(name).cloned().flatten()).has_lost_quorum()
+        });
+        // The sender lives as long as `self`, so this cannot fail.
+        drop(lost.await);
     }
 
     /// The answer to `question`, unless the state of the VMs shows that there will be none.
@@ -336,7 +368,7 @@ impl Asker {
         let mut question = std::pin::pin!(question);
         let power = tokio::select! {
             power = known => power.filter(can_answer)?,
-            answer = &mut question, if self.asks_early => return Some(answer),
+            answer = &mut question, if self.observer.session.plan.spec.placement.is_some() => return Some(answer),
         };
         if power.has_unknown() {
             cluster_time::timeout_at(self.began + TIMEOUT_IN_AN_OUTAGE, question).await.ok()

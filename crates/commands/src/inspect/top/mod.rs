@@ -1,19 +1,20 @@
 //! Polls a cluster for `top` and `ui`. Every source has its own task, so that one that hangs does not delay the others.
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use jiff::Timestamp;
-use ktcw_adapters::etcd::state::Answer;
+use ktcw_adapters::etcd::state::{Answer, EtcdState};
 use ktcw_adapters::etcd::{Id, Status};
 use ktcw_adapters::kube::ApiError;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::headline::{Headline, Signs};
-use ktcw_engine::observe::observer::{Observer, TIMEOUT};
+use ktcw_engine::observe::observer::{API_TIMEOUT_WITHOUT_QUORUM, Observer, TIMEOUT};
 use ktcw_engine::observe::vitals::Vitals;
 use ktcw_engine::records::lab::{Open, ShopNews, load_lab_records};
 use ktcw_fault::model::fault_log::Pending;
 use ktcw_model::cluster_time::{self, Instant};
-use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::plan::{ELECTIONS, NodePlan, Plan};
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_state::Stamp;
 pub use state::{Etcd, Node, Reading, State, VmReading};
@@ -131,11 +132,7 @@ impl Poller {
     /// A copy of the latest answers. The caller updates [`State::at`], and gets the events from [`State::after`].
     pub fn state(&self) -> State {
         let mut state = self.seen().clone();
-        let members = locked(&self.members);
-        let answers =
-            |name: &NodeName| state.nodes.iter().any(|node| node.name == name.to_string() && node.etcd.value().is_some());
-        let etcd =
-            self.observer.etcd_state(|name| members.get(name).filter(|_| answers(name)).map(|(answer, _)| Ok(answer.clone())));
+        let etcd = self.etcd_state(&state);
         state.etcd_problems = etcd.problems().iter().map(ToString::to_string).collect();
         let api_answers = state.api_answers();
         let runs_pods = self.plan.nodes.iter().zip(&state.nodes).any(|(node, shown)| node.has_kubelet() && shown.runs());
@@ -147,6 +144,14 @@ impl Poller {
             }
         }
         state
+    }
+
+    /// The latest answers of the members that have one in `state`.
+    fn etcd_state(&self, state: &State) -> EtcdState {
+        let members = locked(&self.members);
+        let answers =
+            |name: &NodeName| state.nodes.iter().any(|node| node.name == name.to_string() && node.etcd.value().is_some());
+        self.observer.etcd_state(|name| members.get(name).filter(|_| answers(name)).map(|(answer, _)| Ok(answer.clone())))
     }
 
     /// Returns when a member changes its role or term, or a fault begins or ends. So a view can refresh seldom, and still show an
@@ -174,7 +179,41 @@ impl Poller {
     pub async fn poll_all_once(&self) {
         self.poll_vms().await;
         self.read_faults_and_lab();
-        join_all(self.remote_sources().map(|source| self.poll(source))).await;
+        let poll_all = |is_wanted: fn(&Source) -> bool| join_all(self.remote_sources().filter(is_wanted).map(|it| self.poll(it)));
+        let api = poll_all(|source| matches!(source, Source::ApiServer(_) | Source::Readiness(_) | Source::Leases));
+        let members = poll_all(|source| matches!(source, Source::Etcd(_))).shared();
+        let is_hopeless = async {
+            members.clone().await;
+            let seen = self.seen().clone();
+            if !self.etcd_state(&seen).has_lost_quorum() {
+                std::future::pending::<()>().await;
+            }
+            cluster_time::sleep(API_TIMEOUT_WITHOUT_QUORUM).await;
+        };
+        let api = async {
+            tokio::select! {
+                _ = api => {}
+                () = is_hopeless => self.stop_waiting_for_api(),
+            }
+        };
+        tokio::join!(api, members.clone(), poll_all(|source| matches!(source, Source::Vitals(_))));
+    }
+
+    /// Counts the silence of the API so far as its answer.
+    fn stop_waiting_for_api(&self) {
+        for lease in ELECTIONS {
+            self.seen().leases.entry(lease.to_owned()).or_default();
+        }
+        for node in &self.plan.nodes {
+            self.change(node, |seen| {
+                if node.control_plane && seen.api == Reading::NotPolled {
+                    seen.api = Reading::NoAnswer;
+                }
+                if node.has_kubelet() && seen.ready == Reading::NotPolled {
+                    seen.ready = Reading::NoAnswer;
+                }
+            });
+        }
     }
 
     /// The sources inside the VMs.
@@ -228,7 +267,7 @@ impl Poller {
     async fn poll_vms(&self) {
         // If libvirt hangs, the states are unknown.
         let asked = cluster_time::timeout(Duration::from_secs(16), self.observer.power()).await;
-        let power = asked.ok().and_then(Result::ok);
+        let power = asked.ok().and_then(Result::ok).map(|(power, _)| power);
         let mut seen = self.seen();
         for (node, shown) in self.plan.nodes.iter().zip(&mut seen.nodes) {
             shown.vm = match &power {

@@ -91,7 +91,7 @@ async fn workload_checks(observer: &Observer, wanted: Workload) -> Vec<HealthChe
     if wanted == Workload::Skip {
         return Vec::new();
     }
-    match observer.vms().await {
+    match observer.power().await {
         Ok((power, _)) if !power.runs() && !power.has_unknown() => Vec::new(),
         _ => workload::checks(observer).await,
     }
@@ -195,7 +195,7 @@ enum Answers {
 /// Asks libvirt and the VMs in parallel. Stops waiting for the VMs if none of them runs.
 async fn collect_answers(observer: &Observer) -> Result<Answers, OpError> {
     let vms = pin!(observer.health_checks());
-    let libvirt = pin!(async { observer.vms().await.ok().map(|(power, _)| power) });
+    let libvirt = pin!(async { observer.power().await.ok().map(|(power, _)| power) });
     let (power, rest) = match select(libvirt, vms).await {
         Either::Left((power, vms)) => (power, Either::Left(vms)),
         Either::Right((report, libvirt)) => (libvirt.await, Either::Right(report)),
