@@ -51,6 +51,8 @@ const BUILT_IN: &[(&str, &str)] = files![
     "broken-runtime",
     "disk-pressure",
     "orders-in-emptydir",
+    "unstarted-member",
+    "stuck-address",
     "lesson-etcd",
     "lesson-apiserver",
     "lesson-controller-manager",
