@@ -37,7 +37,21 @@ use std::time::Duration;
 pub const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Without a quorum, an API server lets requests hang. It still gets this long, because it may be that only we cannot reach the members.
-pub const API_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
+const API_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
+
+/// Waits for an answer of the API. Returns `None` soon after the members have shown that they have no quorum.
+pub async fn unless_quorum_is_lost<T>(answer: impl Future<Output = T>, members: impl Future<Output = EtcdState>) -> Option<T> {
+    let timeout = async {
+        if !members.await.has_lost_quorum() {
+            std::future::pending::<()>().await;
+        }
+        cluster_time::sleep(API_TIMEOUT_WITHOUT_QUORUM).await;
+    };
+    tokio::select! {
+        answer = answer => Some(answer),
+        () = timeout => None,
+    }
+}
 
 /// Clients that read a cluster's state. It takes no lock, so it also works while another command changes the cluster.
 pub struct Observer {

@@ -11,7 +11,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::headline::{Headline, Signs};
 use ktcw_engine::observe::node_memory::{self, Memory};
-use ktcw_engine::observe::observer::{API_TIMEOUT_WITHOUT_QUORUM, Observer, System, TIMEOUT};
+use ktcw_engine::observe::observer::{Observer, System, TIMEOUT, unless_quorum_is_lost};
 use ktcw_engine::observe::{addon_warnings, extensions, pending, quorum};
 use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
@@ -339,26 +339,16 @@ impl Asker<'_> {
     async fn ask_api<T>(&self, question: impl Future<Output = T>) -> Option<T> {
         let plan = &self.observer.session.plan;
         let has_server = |power: &Power| plan.control_planes().any(|node| power.is_running(&node.name));
-        let is_hopeless = async {
-            self.await_lost_quorum().await;
-            cluster_time::sleep(API_TIMEOUT_WITHOUT_QUORUM).await;
-        };
-        tokio::select! {
-            answer = self.ask_if(has_server, question) => answer,
-            () = is_hopeless => None,
-        }
+        unless_quorum_is_lost(self.ask_if(has_server, question), self.await_members()).await.flatten()
     }
 
-    /// Returns only if all members have had their turn, and have no quorum.
-    async fn await_lost_quorum(&self) {
+    /// Waits until no member is awaited any more, and puts their answers together.
+    async fn await_members(&self) -> EtcdState {
         let plan = &self.observer.session.plan;
         let mut members = self.members.subscribe();
-        let lost = members.wait_for(|members| {
-            plan.controllers().all(|node| members.contains_key(&node.name))
-                && self.observer.etcd_state(|name| members.get(name).cloned().flatten()).has_lost_quorum()
-        });
         // The sender lives as long as `self`, so this cannot fail.
-        drop(lost.await);
+        drop(members.wait_for(|members| plan.controllers().all(|node| members.contains_key(&node.name))).await);
+        self.observer.etcd_state(|name| members.borrow().get(name).cloned().flatten())
     }
 
     /// The answer to `question`, unless the state of the VMs shows that there will be none.

@@ -9,7 +9,7 @@ use ktcw_adapters::kube::ApiError;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::headline::{Headline, Signs};
-use ktcw_engine::observe::observer::{API_TIMEOUT_WITHOUT_QUORUM, Observer, TIMEOUT};
+use ktcw_engine::observe::observer::{Observer, TIMEOUT, unless_quorum_is_lost};
 use ktcw_engine::observe::vitals::Vitals;
 use ktcw_engine::records::lab::{Open, ShopNews, load_lab_records};
 use ktcw_fault::model::fault_log::Pending;
@@ -182,21 +182,15 @@ impl Poller {
         let poll_all = |is_wanted: fn(&Source) -> bool| join_all(self.remote_sources().filter(is_wanted).map(|it| self.poll(it)));
         let api = poll_all(|source| matches!(source, Source::ApiServer(_) | Source::Readiness(_) | Source::Leases));
         let members = poll_all(|source| matches!(source, Source::Etcd(_))).shared();
-        let is_hopeless = async {
-            members.clone().await;
+        let etcd = members.clone().map(|_| {
             let seen = self.seen().clone();
-            if !self.etcd_state(&seen).has_lost_quorum() {
-                std::future::pending::<()>().await;
-            }
-            cluster_time::sleep(API_TIMEOUT_WITHOUT_QUORUM).await;
-        };
-        let api = async {
-            tokio::select! {
-                _ = api => {}
-                () = is_hopeless => self.stop_waiting_for_api(),
-            }
-        };
-        tokio::join!(api, members.clone(), poll_all(|source| matches!(source, Source::Vitals(_))));
+            self.etcd_state(&seen)
+        });
+        let nodes = poll_all(|source| matches!(source, Source::Vitals(_)));
+        let (answers, ..) = tokio::join!(unless_quorum_is_lost(api, etcd), members, nodes);
+        if answers.is_none() {
+            self.stop_waiting_for_api();
+        }
     }
 
     /// Counts the silence of the API so far as its answer.
